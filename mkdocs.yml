@@ -151,7 +151,7 @@ plugins:
           paths: [.]
           options:
             allow_inspection: false
-            extensions: [griffe_sphinx, packaging/site/flatten_raft.py]
+            extensions: [griffe_sphinx]
             docstring_style: google
             docstring_section_style: list
             filters: ["!^_"]

@@ -87,9 +87,7 @@ def docstring_of(value: Any) -> str:
 
 def method_lines(cls: type, options: dict[str, Any]) -> Iterator[str]:
     """Yields a list item for each public method or property that has a docstring."""
-    # `Raft` gets its methods from private base classes.
-    inherits = options.get("inherited_members") or cls is pkgutil.resolve_name("raftify_ffi.Raft")
-    names = options.get("members", dir(cls) if inherits else vars(cls)) or ()
+    names = options.get("members", dir(cls) if options.get("inherited_members") else vars(cls)) or ()
     for name in sorted(name for name in names if not name.startswith("_")):
         member = inspect.getattr_static(cls, name, None)
         is_property = isinstance(member, (property, cached_property))

@@ -96,3 +96,17 @@ def checked_tickets(given: object) -> list[ClusterJoinTicket]:
             "ClusterJoinTicket.from_json()"
         )
     return list(tickets)
+
+
+def ticket_for_node(node_id: int, given: object) -> ClusterJoinTicket:
+    """Returns a node's own ticket from the argument of `join`. Raises `InvalidArgument` if there is none."""
+    tickets = checked_tickets(given)
+    if not tickets:
+        raise InvalidArgument("join() needs a ticket; pass one, or call prepare_join(ticket) first")
+
+    for ticket in tickets:
+        if ticket.reserved_id == node_id:
+            return ticket
+    raise InvalidArgument(
+        f"the ticket is for id {tickets[0].reserved_id}, but this is node {node_id}; build the node with the ticket's id"
+    )

@@ -1,61 +1,68 @@
 """`Raft`: the public interface of one node.
 
-This module builds, starts and stops a node. The other methods are grouped by job in the base classes, in `raft_*.py`.
-The API reference lists them as methods of `Raft`, beginning with the last base.
+Its methods check their arguments and delegate: calls to `NodeCaller`, and starting and stopping to `Lifecycle`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import json
+import os
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
 
-from .._errors import Closed, InvalidArgument, RaftError, RaftTimeout, plain_copy
+from .._apply.byte_store import inspect_store
+from .._bridge.proposals import outcomes_of
+from .._client import integrity
+from .._client.selections import NodeAt, Within
+from .._errors import Closed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
-from .._ffi.timeouts import DEFAULT, Timeout, seconds
+from .._ffi.library import lib
+from .._ffi.logs import raft_log
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
 from .._legacy.aliases import also
+from .._legacy.eraftpb import encode_message
+from .._legacy.messages import Message
+from .._model.address import checked_address, checked_node_id
 from .._model.config import Config
+from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
+from .._model.events import EventStream
+from .._model.members import Change, MemberChanges, native_changes
+from .._model.native_config import checked, invalid
+from .._model.peers import checked_peers, learners_of
+from .._model.prepare import quota_bytes
 from .._model.reentrancy import inside_store, refuse_inside_store
-from .._model.tls import pinned
+from .._model.status import Role, SnapshotInfo, Status
+from .._model.store import Buffer, command_bytes
+from .._model.ticket import ClusterJoinTicket, ticket_for_node
+from .._model.tls import TlsConfig, pinned
+from .._model.watch import Watch
+from .._replicated.calls import Path
+from .._replicated.machine import machine_of
+from .._replicated.methods import Method, P, Query, R
+from .._replicated.query_calls import question_of
+from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import within_seconds
+from .caller import NodeCaller
+from .conditions import wait_for_conditions
+from .leadership import Leadership
 from .lifecycle import RunningNode
-from .raft_base import RaftBase
-from .raft_commands import RaftCommands
-from .raft_maintenance import RaftMaintenance
-from .raft_membership import RaftMembership
-from .raft_monitoring import RaftMonitoring
+from .read import Read, run_reader
 from .rollout import tend
+from .set_version import set_version
 from .voter_replacement import replace_lost_voters
 
 if TYPE_CHECKING:
     from .blocking import BlockingRaft
+    from .legacy_handle import RaftNode
 
 S = TypeVar("S")
 T = TypeVar("T")
 
-if TYPE_CHECKING:
-    from .legacy_handle import RaftNode
 
-
-class RaftLegacy(RaftBase[S]):
-    """Names from raftify-py."""
-
-    def get_raft_node(self) -> RaftNode:
-        """Returns a new `RaftNode`, the handle that raftify-py uses. Handles do not share prepared arguments."""
-        from .legacy_handle import RaftNode
-
-        return RaftNode(cast("Raft[S]", self))
-
-    def prepare_member_bootstrap_ready(self, leader_addr: str, node_id: int) -> None:
-        """Does nothing, because initial members find each other. Kept for compatibility with raftify-py."""
-
-    async def member_bootstrap_ready(self) -> None:
-        """Does nothing; see `prepare_member_bootstrap_ready`."""
-
-
-class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[S], RaftCommands[S]):
+class Raft(Generic[S]):
     """One node of a Raft cluster. It keeps your `store` identical to the stores of the other nodes.
 
     You can build a node before an event loop is running. Start it with `async with raft:` or `await raft.run()`. The
@@ -76,6 +83,54 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             await raft.call(Accounts.withdraw, "ann", 10)
         ```
     """
+
+    #: Whether `run()` returns only when the node stops, as on a node created by `bootstrap`. Otherwise it returns once
+    #: the node is running.
+    _run_to_the_end = False
+
+    def __init__(
+        self,
+        node_id: int,
+        raft_addr: str,
+        store: S,
+        config: Config | None = None,
+        peers: Mapping[int, str] | None = None,
+    ) -> None:
+        self._node_id = checked_node_id(node_id)
+        self._raft_addr = checked_address(raft_addr, "raft_addr")
+
+        if config is not None and not isinstance(config, Config):
+            raise invalid("cfg", config, "must be a Config")
+        config = config or Config()
+        config.validate()
+        if (configured := config.raft_config.id) and configured != node_id:
+            text = "node %d ignores the setting raft.id = %r, because it was given its own id; remove the setting"
+            raft_log.warning(text, node_id, configured, extra={"node_id": node_id})
+
+        #: The machine that keeps the state if the store derives from `Replicated`.
+        self._machine = machine_of(store)
+        #: The store as the node calls it.
+        self._node_store = self._machine or inspect_store(store)
+
+        self._peers = checked_peers(peers if peers is not None else config.initial_peers)
+        if self._peers and node_id in self._peers and len(learners_of(self._peers)) == len(self._peers):
+            raise InvalidConfig(
+                f"peers: {self._peers!r} has only learners, so no leader could be elected; at least one peer must be "
+                "a voter",
+                field="peers",
+                value=peers,
+            )
+
+        self._caller = NodeCaller(self._node_id, config, store, self._machine)
+        self._join_ticket: ClusterJoinTicket | None = None
+        self._logger: object = None
+        self._starting: asyncio.Task[None] | None = None
+        #: The background task for a store that derives from `Replicated` (`rollout.py`).
+        self._tending: asyncio.Task[None] | None = None
+        #: The task that replaces lost voters, if that is enabled.
+        self._replacing: asyncio.Task[None] | None = None
+
+    # ---- building a node ---------------------------------------------------------------------------------------------
 
     # The next methods use their own type variable, because some type checkers cannot infer the class's variable in
     # `Raft.build(…)`.
@@ -162,6 +217,8 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         raft._logger = logger
         return raft
 
+    # ---- starting and stopping ---------------------------------------------------------------------------------------
+
     async def run(self, *, timeout: Duration | None = None) -> None:
         """Starts the node on the running event loop.
 
@@ -179,54 +236,12 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             RaftError: Startup failed for another reason.
         """
         if self._run_to_the_end:
-            self._begin(timeout)
+            self._start_in_background(timeout)
             if self._starting is not None:
                 await self._starting
             await self.serve_forever()
         else:
             await self._start(timeout)
-
-    def _begin(self, timeout: Duration | None = None) -> None:
-        """Starts a node whose `run()` lasts until it stops, unless it is already starting. Startup runs in its own
-        task, because both `join()` and `run()` wait for it.
-        """
-        if self._running is None and (self._starting is None or self._starting.done()):
-            self._starting = asyncio.get_running_loop().create_task(self._start(timeout))
-
-    async def _start(self, timeout: Duration | None = None) -> None:
-        refuse_inside_store("run()")
-        if self._caller.is_closed:
-            raise Closed(f"node {self._node_id} was closed; build a new one")
-        if self._running is not None and not (self._running.given_up and self._running.ended.is_set()):
-            what = "has stopped; build a new one" if self.is_finished() else "is already running"
-            raise InvalidArgument(f"node {self._node_id} {what}")
-        limit = seconds(timeout, None)
-        node = RunningNode(
-            self._node_id, self._raft_addr, self._node_store, self.config, self._peers, self._logger, self._machine
-        )
-        self._caller.running, self._caller.tls = node, pinned(self.config.tls)
-        node.spans = trace_proposals(self, self._caller, {"raftify.node_id": self._node_id}, applies=True)
-        try:
-            await (node.start() if limit is None else within_seconds(limit, node.start()))
-        except GeneratorExit:
-            raise  # the event loop is gone, so nothing can be awaited
-        except BaseException as error:
-            await node.give_up()
-            if node.ended.is_set():
-                # A node that is still closing is kept, so that `wait()` and `close()` can wait for
-                # it.
-                self._caller.running = None
-            if not isinstance(error, asyncio.TimeoutError) or error is node.failure or isinstance(error, RaftError):
-                raise
-            raise RaftTimeout(f"node {self._node_id} did not start within {limit:g} s; it was closed") from None
-        if self._machine is not None:
-            work = tend(self, self._caller, node, self._machine)
-            self._tending = node.tasks.spawn("maintenance", f"the maintenance of {node.name}", work)
-            node.bridge.keep(self._tending)
-        if self.config.replace_lost_voters is not None:
-            work = replace_lost_voters(node, self.members, self._caller.tls, self.config.replace_lost_voters)
-            self._replacing = node.tasks.spawn("voter_replacement", f"the voter replacement of {node.name}", work)
-            node.bridge.keep(self._replacing)
 
     async def wait(self, *, timeout: Duration | None = None) -> None:
         """Waits until the node stops. Returns normally if `close()` stopped it.
@@ -305,6 +320,643 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
+
+    def is_finished(self) -> bool:
+        """Returns whether the node has stopped, for any reason."""
+        return self._running.ended.is_set() if self._running is not None else self._caller.is_closed
+
+    def _start_in_background(self, timeout: Duration | None = None) -> None:
+        """Starts a node whose `run()` lasts until it stops, unless it is already starting. Startup runs in its own
+        task, because both `join()` and `run()` wait for it.
+        """
+        if self._running is None and (self._starting is None or self._starting.done()):
+            self._starting = asyncio.get_running_loop().create_task(self._start(timeout))
+
+    async def _start(self, timeout: Duration | None = None) -> None:
+        refuse_inside_store("run()")
+        if self._caller.is_closed:
+            raise Closed(f"node {self._node_id} was closed; build a new one")
+        if self._running is not None and not (self._running.given_up and self._running.ended.is_set()):
+            what = "has stopped; build a new one" if self.is_finished() else "is already running"
+            raise InvalidArgument(f"node {self._node_id} {what}")
+        limit = seconds(timeout, None)
+        node = RunningNode(
+            self._node_id, self._raft_addr, self._node_store, self.config, self._peers, self._logger, self._machine
+        )
+        self._caller.running, self._caller.tls = node, pinned(self.config.tls)
+        node.spans = trace_proposals(self, self._caller, {"raftify.node_id": self._node_id}, applies=True)
+        try:
+            await (node.start() if limit is None else within_seconds(limit, node.start()))
+        except GeneratorExit:
+            raise  # the event loop is gone, so nothing can be awaited
+        except BaseException as error:
+            await node.give_up()
+            if node.ended.is_set():
+                # A node that is still closing is kept, so that `wait()` and `close()` can wait for
+                # it.
+                self._caller.running = None
+            if not isinstance(error, asyncio.TimeoutError) or error is node.failure or isinstance(error, RaftError):
+                raise
+            raise RaftTimeout(f"node {self._node_id} did not start within {limit:g} s; it was closed") from None
+        if self._machine is not None:
+            work = tend(self, self._caller, node, self._machine)
+            self._tending = node.tasks.spawn("maintenance", f"the maintenance of {node.name}", work)
+            node.bridge.keep(self._tending)
+        if self.config.replace_lost_voters is not None:
+            work = replace_lost_voters(node, self.members, self._caller.tls, self.config.replace_lost_voters)
+            self._replacing = node.tasks.spawn("voter_replacement", f"the voter replacement of {node.name}", work)
+            node.bridge.keep(self._replacing)
+
+    # ---- properties and settings -------------------------------------------------------------------------------------
+
+    @property
+    def store(self) -> S:
+        """The store that the node was built with. While an older version of a `Replicated` class is active, this is an
+        instance of the older class.
+        """
+        return cast("S", self._caller.state())
+
+    @property
+    def node_id(self) -> int:
+        """The id of this node in its cluster."""
+        return self._node_id
+
+    @property
+    def addr(self) -> str:
+        """The address at which other nodes reach this one. If you passed port 0, it has the assigned port once the node
+        is running.
+        """
+        return self._running.addr if self._running is not None else self._raft_addr
+
+    @property
+    def status(self) -> Status:
+        """This node's current view of itself and the cluster.
+
+        You can read it from any thread, inside the store's methods, and after the node has stopped.
+        """
+        if self._running is None:
+            return Status(self._node_id, self._raft_addr, Role.STOPPED)
+        return self._running.status()
+
+    @property
+    def config(self) -> Config:
+        """The settings of the node."""
+        return self._caller.config
+
+    def reconfigure(self, config: Config) -> None:
+        """Changes the settings of a running node: `raft.reconfigure(Config.from_toml(…))`.
+
+        You can change `request_timeout`, `conf_change_request_timeout`, `snapshot_entries`, `snapshot_bytes`,
+        `snapshot_interval`, `trailing_entries` and `verify_interval`.
+
+        Raises:
+            InvalidConfig: Another setting differs. Nothing was changed.
+        """
+        node = self._caller.node()
+        changed = self.config.changes_to(config)
+        for name, value in changed.items():
+            node.change_setting(name, value)
+        node.take_timeout(config.request_timeout)
+        self._caller.config = config
+
+    def __repr__(self) -> str:
+        return f"<Raft node {self._node_id} at {self.addr}, {self.status.role}>"
+
+    @property
+    def _running(self) -> RunningNode | None:
+        return self._caller.running
+
+    @property
+    def _change_timeout(self) -> float:
+        return self.config.conf_change_request_timeout
+
+    # ---- commands ----------------------------------------------------------------------------------------------------
+
+    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        """Calls a command or query of a `Replicated` store, and returns its result.
+
+        You can call any node. Arguments and results are copied. If the leader is lost, the node retries a command
+        until its deadline, and the command is still applied at most once. Set the deadline with `within`.
+
+        Args:
+            method: A `@command` or `@query` method, taken from the class.
+            *args: Positional arguments for the method.
+            **kwargs: Keyword arguments for the method.
+
+        Raises:
+            InvalidArgument: The arguments do not match the method. Nothing was proposed.
+            Refused: The method raised `Refused`.
+            ApplyError: The command raised another exception.
+            RaftTimeout: The deadline passed. Check `committed`.
+            SessionExpired: The cluster dropped the node's session during a retry, so the outcome is unknown.
+
+        Example:
+            ```python
+            balance = await raft.call(Accounts.withdraw, "ann", 10)
+            ```
+        """
+        # Not `async`, to save one coroutine on each call.
+        return self._caller.call(method, args, kwargs)
+
+    def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[S]:
+        """Sets the deadline for a call: `await raft.within(2.0).call(…)`.
+
+        Args:
+            timeout: The deadline in seconds, or None for no limit.
+            session: If False, a command is sent only once, as with `propose`. If the leader is lost, the call then
+                fails with an unknown outcome.
+        """
+        return Within(self._caller.call, timeout, None, session)
+
+    def at(self, *path: object) -> NodeAt:
+        """Selects a part of a `Replicated` store, so that you can call its commands and queries.
+
+        Args:
+            *path: The field's name, followed by a key if the field is a dict of parts. Repeat for nested parts.
+
+        Example:
+            ```python
+            await raft.at("queues", "mail").call(Queue.put, "a letter")
+            ```
+        """
+        return NodeAt(self._caller.call, self._caller.watch, Path(path))
+
+    async def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Replicates a command, and returns the result of the store's `apply`.
+
+        You can call any node: a follower forwards the command to the leader. When this returns, the command is on
+        the disks of a majority of the voters, and this node has applied it. If it raises, the error's `committed`
+        says whether the command took effect: True, False, or None for unknown.
+
+        Args:
+            data: The command, which is passed to `apply`.
+            timeout: The deadline in seconds, or None for no limit.
+
+        Raises:
+            ApplyError: `apply` raised. The command is committed.
+            Overloaded: The node has too much pending work, and rejected the command.
+            ProposalTooLarge: The command exceeds `max_proposal_size`.
+            NoLeader: No leader was found before the deadline.
+            RaftTimeout: The deadline passed.
+            LeadershipLost: The leader was lost before it replied.
+        """
+        if inside_store():
+            refuse_inside_store("propose()")
+        command = data if type(data) is bytes else command_bytes(data)
+        if (outbox := self._caller.outbox(False)) is None:
+            outbox, timeout = await self._caller.open_outbox(False, timeout)
+        return await outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+
+    @overload
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: Literal[False] = False
+    ) -> list[bytes]: ...
+    @overload
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool
+    ) -> list[bytes | BaseException]: ...
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool = False
+    ) -> list[Any]:
+        """Replicates several commands in order, and returns their results in the same order.
+
+        The node accepts either all the commands or none. The call waits for every outcome, and then raises the first
+        failure, if there is one.
+
+        Args:
+            commands: The commands, each as for `propose`.
+            timeout: The deadline in seconds, or None for no limit.
+            return_exceptions: If True, each failure is returned in the list instead of being raised.
+
+        Raises:
+            Overloaded: The node rejected the whole batch.
+        """
+        refuse_inside_store("propose_many()")
+        taken = list(commands)
+        if not set(map(type, taken)) <= {bytes}:
+            taken = [command_bytes(data) for data in taken]
+        outbox, timeout = await self._caller.open_outbox(False, timeout)
+        ms = milliseconds(timeout)
+        if not taken:
+            return []
+        return await outcomes_of(outbox.put_all(cast("list[bytes]", taken), ms), return_exceptions)
+
+    # ---- reads -------------------------------------------------------------------------------------------------------
+
+    @overload
+    def read(self, fn: None = None, *, timeout: Timeout = DEFAULT) -> Read[S, None]: ...
+    @overload
+    def read(self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> Read[S, T]: ...
+    def read(self, fn: Callable[[S], Any] | None = None, *, timeout: Timeout = DEFAULT) -> Read[S, Any]:
+        """Performs a linearizable read, on any node.
+
+        The store reflects every write that any node acknowledged before this call. There are three forms:
+
+        - `await raft.read(fn)` returns `fn(store)`.
+        - `await raft.read()` returns None once the store is up to date. You then read the store directly.
+        - `async with raft.read() as store:` passes the store to the block.
+
+        In the last two forms, the guarantee holds only until your code next awaits something.
+
+        Raises:
+            NoLeader: No leader was found before the deadline.
+            RaftTimeout: The cluster did not confirm the read before the deadline.
+        """
+        return self._caller.read(fn, timeout)
+
+    def stale_read(self, fn: Callable[[S], T]) -> T:
+        """Returns `fn(store)` for this node's current state, without contacting the cluster.
+
+        The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
+
+        Raises:
+            RuntimeError: The call was made outside the node's home loop.
+        """
+        node = self._caller.node()
+        if asyncio.get_running_loop() is not node.home:
+            raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
+        return run_reader(fn, self.store)
+
+    async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Passes `data` to the store's `query` method, and returns the result. This is a linearizable read.
+
+        It matches `RaftServiceClient.query`. On a node you can also use `read`, which takes any function.
+        """
+        return (await self._caller.ask(command_bytes(data), None, timeout)).data
+
+    @overload
+    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
+    @overload
+    def watch(self, what: Buffer, /) -> Watch[bytes]: ...
+    def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Watch[Any]:
+        """Returns an async iterator that yields a query's current result, and a new one whenever it changes.
+
+        Results never go back in time. Intermediate results are skipped if they follow each other within 50 ms, or if
+        you consume them too slowly. While there is no leader, the iterator waits.
+
+        Args:
+            what: A `@query` method of a `Replicated` class, or bytes for the store's `query` method.
+            *args: Positional arguments for the query.
+            **kwargs: Keyword arguments for the query.
+
+        Example:
+            ```python
+            async for total in raft.watch(Accounts.total):
+                print(total)
+            ```
+        """
+        return self._caller.watch(question_of(what, args, kwargs))
+
+    # ---- monitoring --------------------------------------------------------------------------------------------------
+
+    def metrics(self) -> str:
+        """Returns the node's metrics in the Prometheus text format, for a `/metrics` endpoint."""
+        return metrics_of(self.status) if self._running is None else self._running.metrics()
+
+    def healthz(self) -> tuple[int, str]:
+        """Returns the HTTP status and body for a liveness probe such as `/healthz`.
+
+        The status is 200 while the node is running, and 503 if it is stopped or removed. A node that is waiting for
+        its peers counts as healthy, because restarting it would not help.
+        """
+        status = self.status
+        if status.role in (Role.STOPPED, Role.REMOVED):
+            return 503, f"{status.role}: {status.error}" if status.error else str(status.role)
+        return 200, "ok"
+
+    async def readyz(self, *, timeout: Duration = 1.0) -> tuple[int, str]:
+        """Returns the HTTP status and body for a readiness probe such as `/readyz`.
+
+        The status is 200 if the node knows a leader and has applied everything that was committed before it started.
+        If that is not the case within `timeout` seconds, it is 503 and the body gives the reason.
+        """
+        try:
+            await self.wait_for(ready=True, leader=True, timeout=timeout)
+        except RaftError as error:
+            return 503, str(error)
+        return 200, "ok"
+
+    def events(self, *, timeout: Duration | None = None) -> EventStream:
+        """Returns an async iterator over this node's events. The first is a `PresentState` with the current status.
+
+        `timeout` limits the wait for each event. You can keep using the iterator after a `RaftTimeout`.
+        """
+        refuse_inside_store("events()")
+        return self._caller.node().event_stream(timeout=seconds(timeout, None))
+
+    async def wait_for(
+        self, *, leader: bool = False, applied: int | None = None, timeout: Timeout = DEFAULT, ready: bool = False
+    ) -> Status:
+        """Waits until all the given conditions hold at the same time, and returns the node's status.
+
+        Args:
+            leader: Wait until this node knows a leader that can serve requests. The node may still be replaying its
+                own log.
+            applied: Wait until the store has applied every command up to this index.
+            timeout: The deadline in seconds, or None for no limit.
+            ready: Wait until the store has applied everything that was committed when the node started. Once true,
+                this stays true, so it suits a load balancer's probe, even with `timeout=0`.
+
+        Raises:
+            NoLeader: No leader was found before the deadline.
+            RaftTimeout: The deadline passed.
+            Closed: The node stopped.
+        """
+        refuse_inside_store("wait_for()")
+        if applied is not None and (isinstance(applied, bool) or not isinstance(applied, int)):
+            raise InvalidArgument(
+                f"wait_for(applied={applied!r}): applied must be an integer log index, such as raft.status.commit_index"
+            )
+        return await wait_for_conditions(
+            self._caller, timeout, leader=leader, applied=applied, ready=ready, peers=self._peers
+        )
+
+    # ---- leadership --------------------------------------------------------------------------------------------------
+
+    def leadership(self, *, timeout: Duration | None = None) -> Leadership:
+        """Returns a context manager that waits up to `timeout` seconds for this node to become the leader.
+
+        The block is cancelled if the node loses leadership; see `Leadership`.
+
+        Example:
+            ```python
+            async with raft.leadership() as term:
+                await send_reports(fencing_token=term)
+            ```
+        """
+        return Leadership(self._caller.begun, seconds(timeout, None))
+
+    async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
+        """Transfers leadership to `node_id`, or by default to the up-to-date voter with the highest priority. Returns
+        when the transfer is complete.
+        """
+        refuse_inside_store("transfer_leader()")
+        to = 0 if node_id is None else checked_node_id(node_id)
+        await self._caller.request(lib.raftify_transfer_leader, to, timeout=timeout, default=self._change_timeout)
+
+    async def step_down(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Gives up leadership without naming a successor. The members then elect a leader."""
+        refuse_inside_store("step_down()")
+        await self._caller.request(lib.raftify_step_down, timeout=timeout, default=self._change_timeout)
+
+    # ---- membership --------------------------------------------------------------------------------------------------
+
+    @property
+    def members(self) -> MemberChanges:
+        """Changes the cluster's membership; see `MemberChanges`.
+
+        `add`, `promote`, `demote`, `remove`, `replace` and `update_address` each make one change. Chain them to make
+        several changes in one step.
+
+        Example:
+            ```python
+            await raft.members.add(4, "10.0.0.4:7001").remove(2)
+            ```
+        """
+        return MemberChanges(self._change_members)
+
+    @classmethod
+    async def join_cluster(
+        cls,
+        raft_addr: str,
+        store: T,
+        cfg: Config | None = None,
+        *,
+        seeds: Sequence[str],
+        timeout: Timeout = DEFAULT,
+        replace: int | None = None,
+    ) -> Raft[T]:
+        """Reserves an id, builds and starts a node, and adds it to an existing cluster. Returns the running node.
+
+        If the process is killed and repeats the call, the node resumes as the same member.
+
+        Args:
+            raft_addr: The new node's `host:port`.
+            store: The state machine, as for `build`.
+            cfg: The settings, as for `build`.
+            seeds: Addresses of existing members, in any order.
+            timeout: The deadline in seconds, as for `join`.
+            replace: The id of a lost member to remove in the same step. The cluster rejects that member if it comes
+                back. Without this, a lost member still counts as a voter, which is logged.
+
+        Raises:
+            MembershipError: No member has the id given as `replace`.
+        """
+        from .join import join_cluster
+
+        refuse_inside_store("join_cluster()")
+        return await join_cluster(cast("type[Raft[T]]", cls), raft_addr, store, cfg, seeds, timeout, replace)
+
+    @staticmethod
+    async def request_id(
+        *addrs: str,
+        raft_addr: str | None = None,
+        peer_addr: str | None = None,
+        timeout: Timeout = DEFAULT,
+        tls: TlsConfig | None = None,
+    ) -> ClusterJoinTicket:
+        """Reserves an id in a running cluster, and returns the ticket that a new node needs to `join`.
+
+        Call `request_id(peer_addr)`, or `request_id(raft_addr, peer_addr)` to include the new node's address. If a
+        member already has that address, the ticket is for that member's id. You can list several peers, as in
+        `request_id(raft_addr, one, other)`, and any of them may reply. Peers that are not up yet are retried until
+        the deadline.
+
+        If the cluster uses TLS, pass the new node's certificates as `tls`.
+        """
+        from .join import request_id
+
+        refuse_inside_store("request_id()")
+        named = [addr for addr in (raft_addr, peer_addr) if addr is not None]
+        return await request_id([*addrs, *named], timeout, tls)
+
+    def prepare_join(self, ticket: ClusterJoinTicket) -> None:
+        """Stores a ticket for the next `join()` call that has none."""
+        self._join_ticket = ticket
+
+    async def join(
+        self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None = None, *, timeout: Timeout = DEFAULT
+    ) -> None:
+        """Adds this node to the cluster that issued the ticket.
+
+        The node must be running, except that one created by `bootstrap` is started automatically. It joins as a
+        learner, and becomes a voter once it has caught up. If it is already a member, this returns immediately.
+
+        Args:
+            ticket: A ticket from `request_id` for this node's id. Defaults to the one given to `prepare_join`.
+            timeout: The deadline in seconds. By default, the call waits `conf_change_request_timeout` for a leader,
+                and then up to ten minutes while a leader transfers the state.
+
+        Raises:
+            InvalidArgument: There is no ticket, or it is for another id.
+        """
+        refuse_inside_store("join()")
+        prepared = self._join_ticket
+        self._join_ticket = None
+        own_ticket = ticket_for_node(self._node_id, prepared if ticket is None else ticket)
+
+        if self._run_to_the_end:
+            # The application called `run()` earlier and awaits it later, so startup may still be in progress.
+            self._start_in_background()
+            if self._starting is not None and self._starting.get_loop() is asyncio.get_running_loop():
+                finished, _ = await asyncio.wait([self._starting], timeout=seconds(timeout, self._change_timeout))
+                for start in finished:
+                    start.result()
+
+        node, left = await self._caller.opened(timeout, self._change_timeout)
+        # Leave the default to the engine, which keeps waiting while a leader serves this node.
+        left = DEFAULT if timeout is DEFAULT else left
+        text = own_ticket.to_json().encode()
+        await node.request(lib.raftify_join, text, len(text), timeout=left, default=self._change_timeout)
+
+    async def leave(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Permanently removes this node from its cluster. Its id cannot be reused.
+
+        The node keeps running with the role `removed` until you close it.
+        """
+        refuse_inside_store("leave()")
+        await self._caller.request(lib.raftify_leave, timeout=timeout, default=self._change_timeout)
+
+    async def _change_members(self, changes: list[Change], timeout: Timeout) -> None:
+        table, count, _kept = native_changes(changes)
+        await self._caller.request(
+            lib.raftify_change_members, table, count, timeout=timeout, default=self._change_timeout
+        )
+
+    # ---- maintenance -------------------------------------------------------------------------------------------------
+
+    async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Activates the next version of the store on all members, at the same log entry.
+
+        A store's versions are those of its `Replicated` class, or its `applies_versions`. Returns once this node's
+        store has switched to the new version. You cannot go back to an earlier one.
+
+        Raises:
+            MembershipError: A member is unavailable or does not support the version. The message names it. Nothing
+                was changed.
+            ApplyError: The class's `upgrade` or an `on_activation` method raised, and the class keeps running the
+                previous version. If `committed` is False, a check failed beforehand, and you can still roll back.
+        """
+        refuse_inside_store("set_version()")
+        await set_version(self._caller, self._node_store, checked("version", "count", version), timeout)
+
+    async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
+        """Sets the cluster's state quota, and enforces it. The value survives restarts and leader changes.
+
+        Args:
+            quota: The maximum size of the state in bytes. None returns to the members' `state_quota` settings.
+
+        Raises:
+            InvalidArgument: The store reports no size, or a member runs a release without quotas.
+        """
+        refuse_inside_store("set_state_quota()")
+        size = quota_bytes(quota)
+        await self._caller.request(lib.raftify_set_state_quota, size, timeout=timeout, default=self._change_timeout)
+
+    async def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
+        """Takes a snapshot of this node's store, and returns its details.
+
+        If nothing was applied since the last snapshot, this returns that one. The default deadline is 600 seconds.
+
+        Raises:
+            SnapshotFailed: No snapshot could be taken.
+        """
+        refuse_inside_store("snapshot()")
+        return await self._caller.snapshot(timeout)
+
+    async def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
+        """Writes a backup of the cluster to a new file, and returns its details.
+
+        The backup contains every write acknowledged before this call. It is a snapshot of this node, or of another
+        member if this node cannot provide one. The file appears only once it is complete and verified. Without a
+        `timeout`, the call continues as long as it makes progress. It raises the same errors as
+        `RaftServiceClient.backup`.
+        """
+        from .._client.client import client_for
+
+        refuse_inside_store("backup()")
+        _, left = await self._caller.opened(timeout)
+        others = [peer.addr for peer in self.status.peers.values() if peer.addr]
+        async with client_for(self._caller, self.addr, *others) as client:
+            return await client.backup(path, timeout=seconds(left, None))
+
+    async def verify(
+        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
+    ) -> Verification:
+        """Compares the whole state of all available members now, at full speed.
+
+        In the result, `differences` is empty if the states are equal, and `last.skipped` lists the members that were
+        not compared. `on_progress` is called while the comparison runs. Cancelling the call only stops the waiting.
+
+        Raises:
+            MembershipError: A member computes no state digests. The message names it.
+        """
+        refuse_inside_store("verify()")
+        return await integrity.verify(
+            lambda limit: self._caller.request(lib.raftify_verify, timeout=limit, default=self._change_timeout),
+            self._running_status,
+            on_progress,
+            timeout,
+        )
+
+    async def repair(
+        self,
+        source: int,
+        *,
+        on_progress: Callable[[RepairStatus], object] | None = None,
+        timeout: Duration | None = None,
+    ) -> RepairStatus:
+        """Replaces the state of every other member with that of member `source`.
+
+        Each of them first saves its own state as a backup, in `backups/` in its directory. Commands wait until the
+        state is replaced. This returns when all connected members have finished. The result's `waiting_for` lists the
+        others, which are repaired when they return. Cancelling the call only stops the waiting.
+
+        Raises:
+            MembershipError: `source` is not a connected member, or a member does not support repairs.
+        """
+        refuse_inside_store("repair()")
+        node_id = checked("source", "count", source)
+        return await integrity.repair(
+            lambda limit: self._caller.request(
+                lib.raftify_repair, node_id, timeout=limit, default=self._change_timeout
+            ),
+            self._running_status,
+            on_progress,
+            timeout,
+        )
+
+    async def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
+        """Stops reporting this node's `Verification.replaced_states`, and returns them. Their backups stay."""
+        refuse_inside_store("acknowledge_replaced_states()")
+        reply = await self._caller.request(
+            lib.raftify_acknowledge_replaced_states, timeout=timeout, default=self._change_timeout
+        )
+        return tuple(map(ReplacedState.from_json, json.loads(reply)))
+
+    async def _running_status(self, timeout: Timeout) -> Status:
+        """Returns the status, or raises the reason why this node has stopped."""
+        await self._caller.opened(timeout)
+        return self.status
+
+    # ---- names from raftify-py ---------------------------------------------------------------------------------------
+
+    def get_raft_node(self) -> RaftNode:
+        """Returns a new `RaftNode`, the handle that raftify-py uses. Handles do not share prepared arguments."""
+        from .legacy_handle import RaftNode
+
+        return RaftNode(self)
+
+    def prepare_member_bootstrap_ready(self, leader_addr: str, node_id: int) -> None:
+        """Does nothing, because initial members find each other. Kept for compatibility with raftify-py."""
+
+    async def member_bootstrap_ready(self) -> None:
+        """Does nothing; see `prepare_member_bootstrap_ready`."""
+
+    async def _send_message(self, message: Message, timeout: Timeout) -> None:
+        refuse_inside_store("send_message()")
+        encoded = encode_message(message)
+        await self._caller.request(lib.raftify_send_message, encoded, len(encoded), timeout=timeout)
 
 
 async def wait_for_termination(raft: Raft[Any], *, timeout: Duration | None = None) -> None:

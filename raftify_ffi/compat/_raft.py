@@ -133,7 +133,7 @@ class Raft(_node.Raft[S]):
         """Starts the node immediately, and returns an awaitable that waits until it stops. `timeout` limits only
         startup.
         """
-        self._begin(timeout)
+        self._start_in_background(timeout)
         return _Run(asyncio.ensure_future(super().run()))
 
     def get_raft_node(self) -> RaftNode:

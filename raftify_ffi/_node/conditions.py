@@ -1,0 +1,85 @@
+"""`Raft.wait_for`: waits until a node knows a leader, has applied an index, or has caught up after its start."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+
+from .._errors import Closed, NoLeader, RaftTimeout
+from .._ffi.timeouts import Timeout, remaining, seconds
+from .._model.status import Role, Status
+from .caller import NodeCaller
+from .lifecycle import RunningNode
+from .wait_reason import awaited
+
+
+async def wait_for_conditions(
+    caller: NodeCaller,
+    timeout: Timeout,
+    *,
+    leader: bool = False,
+    applied: int | None = None,
+    ready: bool = False,
+    peers: Mapping[int, str] | None = None,
+) -> Status:
+    """Returns the first status that meets all the conditions. `peers` has the addresses for the advice in an error."""
+    limit = caller.limit(timeout)
+    begun = time.monotonic()
+    node, timeout = await caller.opened(timeout)
+    if asyncio.get_running_loop() is not node.home:
+        at_home = wait_for_conditions(caller, timeout, leader=leader, applied=applied, ready=ready, peers=peers)
+        return await node.bridge.at_home(at_home, seconds(timeout, limit))
+
+    if ready and not node.caught_up:
+        try:
+            await caller.read(None, remaining(limit, begun))
+        except RaftTimeout as error:
+            if not node.caught_up:  # the node's own check began earlier, and may have ended meanwhile
+                raise _not_ready(node, limit, error) from error
+        node.caught_up = True
+
+    while True:
+        status = node.status()
+        has_stopped = node.ended.is_set() or status.role is Role.STOPPED
+        lacks_leader = leader and status.leader_id is None
+        is_behind = applied is not None and status.applied_index < applied
+
+        # A stopped node serves no requests, but its store keeps what it has applied.
+        if has_stopped and (leader or ready or is_behind):
+            await asyncio.sleep(0)  # let other tasks run before raising
+            raise Closed(f"{node.name} has stopped{': ' + status.error if status.error else ''}")
+        if not lacks_leader and not is_behind:
+            return status
+
+        left = remaining(limit, begun)
+        if left == 0 and lacks_leader:
+            raise NoLeader(f"no leader within {limit:g} s: {awaited(status, peers or {})}", retryable=True)
+        if left == 0:
+            raise RaftTimeout(
+                f"index {applied} was not applied within {limit:g} s: {node.name} has applied "
+                f"{status.applied_index} of the {status.commit_index} entries that it knows to be committed",
+                retryable=True,
+            )
+
+        # The engine's internal entries are applied without an event, so poll the status once per tick.
+        await node.progressed(min(caller.config.tick_interval, 1.0 if left is None else left))
+
+
+def _not_ready(node: RunningNode, limit: float | None, error: RaftTimeout) -> RaftTimeout:
+    """Returns the error for a node that was not ready in time, including its progress."""
+    status = node.status()
+    if status.applied_index < status.commit_index:
+        next_step = "it is still catching up; use a longer timeout, or timeout=None to wait indefinitely"
+    elif status.leader_id is not None and not status.error:
+        next_step = f"the leader, node {status.leader_id}, has yet to confirm that the log is complete; try again"
+    else:
+        next_step = "no leader has confirmed that the log is complete; " + (
+            status.error or "a majority of the voters must be running and able to reach each other"
+        )
+    return type(error)(
+        f"{node.name} was not ready within {limit:g} s: its store has applied {status.applied_index} of the "
+        f"{status.commit_index} entries that it knows to be committed; {next_step}",
+        retryable=True,
+        leader_id=status.leader_id,
+    )

@@ -1,0 +1,42 @@
+"""`Raft.set_version`: activates a version of the store, after the library format that it needs."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from .._client.activation import check_activation
+from .._ffi.library import lib
+from .._ffi.timeouts import Timeout, remaining, seconds
+from .._model.store_interface import Store
+from .caller import NodeCaller
+from .conditions import wait_for_conditions
+
+
+async def set_version(caller: NodeCaller, store: Store, version: int, timeout: Timeout) -> None:
+    default = caller.config.conf_change_request_timeout
+    if needed_format := store.activation_formats.get(version):
+        timeout = await _wait_for_format(caller, version, needed_format, seconds(timeout, default))
+
+    if caller.machine is not None:
+        _, timeout = await caller.opened(timeout, default)
+        timeout = await check_activation(caller, version, timeout, default)
+
+    await caller.request(lib.raftify_set_machine_version, version, timeout=timeout, default=default)
+
+
+async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit: float | None) -> float | None:
+    """Waits while the leader is about to activate the format that a version needs. Returns the remaining timeout."""
+    begun = time.monotonic()
+    left = limit
+    while left != 0:
+        status = await wait_for_conditions(caller, left, ready=True)
+        version_is_active = status.versions is not None and status.versions.in_force >= version
+        format = status.format
+        format_is_imminent = format is not None and format.active < needed and not format.waiting_for
+        if version_is_active or not format_is_imminent:
+            break
+
+        await asyncio.sleep(caller.config.tick_interval)
+        left = remaining(limit, begun)
+    return left
