@@ -33,7 +33,7 @@ from .._replicated.versions.releases import Release, release_of
 from .._util.escape import escape
 from .._util.threads import in_thread
 from .release_gate import Deployments, ReleaseGate
-from .requests import NodeCalls
+from .running import NodeCalls
 
 _FILE_NAME: Final = "code.json"
 _POLL_INTERVAL_S: Final = 0.25

@@ -9,7 +9,7 @@ from .._ffi.library import lib
 from .._ffi.logs import NodeLog
 from .._model.status import Role
 from .._replicated.machine import Machine
-from .requests import NodeCalls
+from .running import NodeCalls
 
 
 async def take_final_snapshot(node: NodeCalls, machine: Machine, limit: float) -> bool:

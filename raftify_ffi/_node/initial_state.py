@@ -16,8 +16,8 @@ from .._ffi.timeouts import DEFAULT
 from .._model.task_reports import TaskReports
 from .._replicated.machine import Machine
 from .._util.cancel_scope import cancel_all
-from .caller import NodeCaller
 from .leadership import CANNOT_LEAD, Member
+from .node_caller import NodeCaller
 
 #: The delay before the initial state is proposed again, in seconds.
 _RETRY_DELAY_S: Final = 0.1

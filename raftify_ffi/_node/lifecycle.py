@@ -3,7 +3,7 @@
 1. Startup runs in its own task. It asks the store for its applied index, opens the node in the engine on a
    thread, creates the applier, and waits until the node is listening.
 2. While the node runs, its records are dispatched to the applier and to the event streams. The calls that it
-   accepts are in `requests.py`.
+   accepts are in `running.py`.
 3. The engine stops the node, on request or on its own, and sends CLOSED as the last record. The running store
    method is then allowed to finish, the node is freed, and waiters are notified.
 
@@ -65,7 +65,7 @@ from .changed_code import CodeWatch
 from .final_snapshot import take_final_snapshot
 from .readiness import watch_readiness
 from .rebuild import Rebuild
-from .requests import NodeCalls
+from .running import NodeCalls
 from .switch_check import check_until_switch
 
 _EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION

@@ -45,12 +45,12 @@ from .._replicated.query_calls import question_of
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import within_seconds
-from .caller import NodeCaller
 from .conditions import wait_for_conditions
 from .leadership import Leadership
 from .lifecycle import RunningNode
+from .maintenance import tend
+from .node_caller import NodeCaller
 from .read import Read, run_reader
-from .rollout import tend
 from .set_version import set_version
 from .voter_replacement import replace_lost_voters
 
@@ -125,7 +125,7 @@ class Raft(Generic[S]):
         self._join_ticket: ClusterJoinTicket | None = None
         self._logger: object = None
         self._starting: asyncio.Task[None] | None = None
-        #: The background task for a store that derives from `Replicated` (`rollout.py`).
+        #: The background task for a store that derives from `Replicated` (`maintenance.py`).
         self._tending: asyncio.Task[None] | None = None
         #: The task that replaces lost voters, if that is enabled.
         self._replacing: asyncio.Task[None] | None = None

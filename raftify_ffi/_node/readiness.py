@@ -9,7 +9,7 @@ from .._errors import RaftError, Removed
 from .._ffi.library import lib
 from .._model.background import CLOSED
 from .._replicated.machine import Machine
-from .requests import NodeCalls
+from .running import NodeCalls
 
 _RETRY_DELAY_S: Final = 0.5
 

@@ -9,8 +9,8 @@ from .._client.activation import check_activation
 from .._ffi.library import lib
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.store_interface import Store
-from .caller import NodeCaller
 from .conditions import wait_for_conditions
+from .node_caller import NodeCaller
 
 
 async def set_version(caller: NodeCaller, store: Store, version: int, timeout: Timeout) -> None:

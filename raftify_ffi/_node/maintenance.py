@@ -16,10 +16,10 @@ from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.machine import Machine
 from .._util.cancel_scope import cancel_all
 from .alarm_clock import keep_time
-from .caller import NodeCaller
 from .initial_state import found
 from .leadership import Member
 from .lifecycle import RunningNode
+from .node_caller import NodeCaller
 from .size_monitor import evict, monitor_size
 
 #: The delay before a failed snapshot is retried, in seconds.
