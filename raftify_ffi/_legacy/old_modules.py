@@ -17,6 +17,7 @@ MOVED: Final = {
     "_events": "_model.events",
     "_loggers": "_legacy.loggers",
     "_members": "_model.members",
+    "_node.caller": "_node.node_caller",
     "_node.run": "_run",
     "_objects": "_replicated",
     "_objects._moment": "_replicated.context",

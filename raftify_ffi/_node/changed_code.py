@@ -33,7 +33,7 @@ from .._replicated.versions.releases import Release, release_of
 from .._util.escape import escape
 from .._util.threads import in_thread
 from .release_gate import Deployments, ReleaseGate
-from .running import NodeCalls
+from .running import RunningNode
 
 _FILE_NAME: Final = "code.json"
 _POLL_INTERVAL_S: Final = 0.25
@@ -111,7 +111,7 @@ class CodeWatch:
         self._changes: dict[tuple[int, int], dict[str, bool]] = {}
         self._reported = {"code_error": "", "code_notice": ""}
         self._logged: set[str] = set()
-        self._node: NodeCalls | None = None
+        self._node: RunningNode | None = None
         try:
             self._code = fingerprint_of(machine.declared)
         except Exception as error:  # it inspects arbitrary objects, and must not keep the node from starting
@@ -146,7 +146,7 @@ class CodeWatch:
         changed_at = 1 << 62 if until is None else until
         return {"code": msgspec.json.encode(self._announced).decode(), "code_changed_at": changed_at}
 
-    def begin(self, node: NodeCalls, held_index: int, snapshot_index: int) -> None:
+    def begin(self, node: RunningNode, held_index: int, snapshot_index: int) -> None:
         """Records that this code applies the log from now on. Called before the first command is applied."""
         if not self._code.classes:
             return

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from .._errors import Closed, NoLeader, RaftTimeout
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.status import Role, Status
-from .lifecycle import RunningNode
 from .node_caller import NodeCaller
+from .running import RunningNode
 from .wait_reason import awaited
 
 

@@ -9,10 +9,10 @@ from .._ffi.library import lib
 from .._ffi.logs import NodeLog
 from .._model.status import Role
 from .._replicated.machine import Machine
-from .running import NodeCalls
+from .running import RunningNode
 
 
-async def take_final_snapshot(node: NodeCalls, machine: Machine, limit: float) -> bool:
+async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float) -> bool:
     """Stops storing commands, applies those in the log, and takes a snapshot, all within `limit` seconds.
 
     Returns whether a snapshot now covers every command in the log.
@@ -42,7 +42,7 @@ async def take_final_snapshot(node: NodeCalls, machine: Machine, limit: float) -
     return failure is None
 
 
-async def _attempt(node: NodeCalls, function: object, deadline: float) -> RaftError | None:
+async def _attempt(node: RunningNode, function: object, deadline: float) -> RaftError | None:
     """Makes a request to the engine, and returns its error."""
     timeout = max(0.001, deadline - time.monotonic())
     try:

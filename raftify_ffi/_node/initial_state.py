@@ -23,7 +23,7 @@ from .node_caller import NodeCaller
 _RETRY_DELAY_S: Final = 0.1
 
 
-async def found(raft: Member, caller: NodeCaller, machine: Machine, tasks: TaskReports) -> None:
+async def propose_initial_state(raft: Member, caller: NodeCaller, machine: Machine, tasks: TaskReports) -> None:
     """Proposes the initial state if this node leads a cluster that has none. Returns when there is a state, when the
     application is too old for the cluster, or when the node has stopped.
     """

@@ -18,7 +18,7 @@ from .._model.events import Event, EventStream, LeaderChanged, RoleChanged
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import Role
 from .._util.cancel_scope import CancelScope
-from .lifecycle import RunningNode
+from .running import RunningNode
 
 #: The errors after which a node can no longer act as the leader.
 CANNOT_LEAD: Final = (Closed, Forked, FormatTooNew, MachineFailed)

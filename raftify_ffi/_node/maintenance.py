@@ -16,17 +16,20 @@ from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.machine import Machine
 from .._util.cancel_scope import cancel_all
 from .alarm_clock import keep_time
-from .initial_state import found
+from .changed_code import CodeWatch
+from .initial_state import propose_initial_state
 from .leadership import Member
-from .lifecycle import RunningNode
 from .node_caller import NodeCaller
+from .running import RunningNode
 from .size_monitor import evict, monitor_size
 
 #: The delay before a failed snapshot is retried, in seconds.
 _RETRY_DELAY_S: Final = 1.0
 
 
-async def tend(raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
+async def run_maintenance(
+    raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine, code: CodeWatch | None
+) -> None:
     """Runs the background work until the node stops."""
     machine.limits.on_quota_change = partial(_audit_quota, raft.node_id, node.status().last_index)
     spawn = node.tasks.spawn
@@ -35,10 +38,12 @@ async def tend(raft: Member, caller: NodeCaller, node: RunningNode, machine: Mac
         spawn("size_monitor", f"the size monitor of {node.name}", monitor_size(node, machine.size)),
         spawn("eviction", f"the eviction of {node.name}", evict(raft, caller, machine, node.tasks)),
     ]
-    if node.code is not None:
-        tasks.append(spawn("code_comparison", f"the code comparison of {node.name}", node.code.watch()))
+    if code is not None:
+        tasks.append(spawn("code_comparison", f"the code comparison of {node.name}", code.watch()))
     try:
-        await _tend_state(raft, caller, node, machine)
+        await propose_initial_state(raft, caller, machine, node.tasks)
+        _allow_new_format(node, machine)
+        await _take_required_snapshots(caller, node, machine)
     finally:
         await cancel_all(tasks)
 
@@ -50,13 +55,16 @@ def _audit_quota(node_id: int, replayed_until: int, prefix: str, quota: int | No
         NodeLog(node_id).info("audit: the quota of the prefix %r was %s at index %d", prefix, change, index)
 
 
-async def _tend_state(raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
-    await found(raft, caller, machine, node.tasks)
+def _allow_new_format(node: RunningNode, machine: Machine) -> None:
     format = node.status().format
     if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
         # Not earlier: a new format would lock another application out of its own log.
         with suppress(RaftError):  # the node has stopped
             node.change_setting("activate_format", "true")
+
+
+async def _take_required_snapshots(caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
+    """Takes a snapshot whenever the machine asks for one, until the node stops."""
     ended = asyncio.ensure_future(node.ended.wait())
     due = asyncio.ensure_future(machine.snapshot_is_due.wait())
     try:
@@ -68,7 +76,7 @@ async def _tend_state(raft: Member, caller: NodeCaller, node: RunningNode, machi
             try:
                 await caller.snapshot(DEFAULT)
             except RaftError as error:
-                NodeLog(raft.node_id).debug("a required snapshot failed, and will be retried: %s", error)
+                NodeLog(node.node_id).debug("a required snapshot failed, and will be retried: %s", error)
                 machine.snapshot_is_due.set()
                 await asyncio.wait([ended], timeout=_RETRY_DELAY_S)
             due = asyncio.ensure_future(machine.snapshot_is_due.wait())

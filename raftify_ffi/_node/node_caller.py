@@ -38,8 +38,8 @@ from .._replicated.queries import answer_local_query
 from .._replicated.signature import Signature
 from .._replicated.versions.history import refused
 from .._replicated.versions.results import result_reader
-from .lifecycle import RunningNode
 from .read import Read
+from .running import RunningNode
 from .wait_reason import awaited
 
 T = TypeVar("T")

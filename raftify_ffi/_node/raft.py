@@ -44,13 +44,13 @@ from .._replicated.methods import Method, P, Query, R
 from .._replicated.query_calls import question_of
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
-from .._util.cancel_scope import within_seconds
 from .conditions import wait_for_conditions
 from .leadership import Leadership
-from .lifecycle import RunningNode
-from .maintenance import tend
+from .lifecycle import Lifecycle
+from .maintenance import run_maintenance
 from .node_caller import NodeCaller
 from .read import Read, run_reader
+from .running import RunningNode
 from .set_version import set_version
 from .voter_replacement import replace_lost_voters
 
@@ -87,6 +87,10 @@ class Raft(Generic[S]):
     #: Whether `run()` returns only when the node stops, as on a node created by `bootstrap`. Otherwise it returns once
     #: the node is running.
     _run_to_the_end = False
+    #: The current run of the node, once it has been started.
+    _lifecycle: Lifecycle | None = None
+    #: The tasks that call the cluster through this node. They end when it stops.
+    _background: Sequence[asyncio.Task[None]] = ()
 
     def __init__(
         self,
@@ -125,10 +129,6 @@ class Raft(Generic[S]):
         self._join_ticket: ClusterJoinTicket | None = None
         self._logger: object = None
         self._starting: asyncio.Task[None] | None = None
-        #: The background task for a store that derives from `Replicated` (`maintenance.py`).
-        self._tending: asyncio.Task[None] | None = None
-        #: The task that replaces lost voters, if that is enabled.
-        self._replacing: asyncio.Task[None] | None = None
 
     # ---- building a node ---------------------------------------------------------------------------------------------
 
@@ -255,6 +255,7 @@ class Raft(Generic[S]):
             if self._caller.is_closed:
                 return
             raise InvalidArgument(f"node {self._node_id} is not running; call run() first")
+
         self._running.bridge.refuse_in_child()
         self._running.bridge.watch(asyncio.get_running_loop())
         try:
@@ -296,21 +297,21 @@ class Raft(Generic[S]):
         """
         limit = seconds(timeout, self.config.request_timeout)
         self._caller.is_closed = True
-        node = self._running
-        if node is None or node.is_over or node.bridge.home_is_gone():
+        lifecycle = self._lifecycle
+        if lifecycle is None or lifecycle.shutdown.is_complete or lifecycle.node.bridge.home_is_gone():
             return
-        node.bridge.check()
+        lifecycle.node.bridge.check()
+
         if timeout is DEFAULT and limit is not None:
-            limit += node.drain_timeout
-        snapshot_limit = self.config.shutdown_snapshot_timeout
-        if timeout is not DEFAULT and limit is not None:
-            snapshot_limit = min(snapshot_limit, limit)
-        node.close_gracefully(snapshot_limit, limit)
-        if not inside_store():
-            await node.closed(limit)
-            for task in (self._tending, self._replacing):
-                if task is not None and task.get_loop() is asyncio.get_running_loop():
-                    await asyncio.wait([task])  # it ends with the node
+            limit += lifecycle.shutdown.drain_timeout
+        lifecycle.shutdown.close_gracefully(limit, limits_snapshot=timeout is not DEFAULT)
+        if inside_store():
+            return
+
+        await lifecycle.shutdown.wait(limit)
+        for task in self._background:
+            if task.get_loop() is asyncio.get_running_loop():
+                await asyncio.wait([task])
 
     async def __aenter__(self) -> Raft[S]:
         await self._start()
@@ -336,36 +337,45 @@ class Raft(Generic[S]):
         refuse_inside_store("run()")
         if self._caller.is_closed:
             raise Closed(f"node {self._node_id} was closed; build a new one")
-        if self._running is not None and not (self._running.given_up and self._running.ended.is_set()):
+        if self._lifecycle is not None and not self._lifecycle.can_be_retried:
             what = "has stopped; build a new one" if self.is_finished() else "is already running"
             raise InvalidArgument(f"node {self._node_id} {what}")
         limit = seconds(timeout, None)
-        node = RunningNode(
-            self._node_id, self._raft_addr, self._node_store, self.config, self._peers, self._logger, self._machine
+
+        self._caller.tls = pinned(self.config.tls)
+        lifecycle = Lifecycle(
+            self._node_id,
+            self._raft_addr,
+            self._node_store,
+            self.config,
+            peers=self._peers,
+            logger=self._logger,
+            machine=self._machine,
+            spans=trace_proposals(self, self._caller, {"raftify.node_id": self._node_id}, applies=True),
         )
-        self._caller.running, self._caller.tls = node, pinned(self.config.tls)
-        node.spans = trace_proposals(self, self._caller, {"raftify.node_id": self._node_id}, applies=True)
+        self._lifecycle = lifecycle
+        self._caller.running = lifecycle.node
+
         try:
-            await (node.start() if limit is None else within_seconds(limit, node.start()))
-        except GeneratorExit:
-            raise  # the event loop is gone, so nothing can be awaited
-        except BaseException as error:
-            await node.give_up()
-            if node.ended.is_set():
-                # A node that is still closing is kept, so that `wait()` and `close()` can wait for
-                # it.
+            await lifecycle.startup.wait(limit)
+        except BaseException:
+            # A node that is still closing is kept, so that `wait()` and `close()` can wait for it.
+            if lifecycle.can_be_retried:
+                self._lifecycle = None
                 self._caller.running = None
-            if not isinstance(error, asyncio.TimeoutError) or error is node.failure or isinstance(error, RaftError):
-                raise
-            raise RaftTimeout(f"node {self._node_id} did not start within {limit:g} s; it was closed") from None
+            raise
+        self._background = self._spawn_tasks(lifecycle)
+
+    def _spawn_tasks(self, lifecycle: Lifecycle) -> list[asyncio.Task[None]]:
+        node = lifecycle.node
+        tasks = []
         if self._machine is not None:
-            work = tend(self, self._caller, node, self._machine)
-            self._tending = node.tasks.spawn("maintenance", f"the maintenance of {node.name}", work)
-            node.bridge.keep(self._tending)
+            work = run_maintenance(self, self._caller, node, self._machine, lifecycle.host.code)
+            tasks.append(node.spawn("maintenance", "the maintenance", work))
         if self.config.replace_lost_voters is not None:
             work = replace_lost_voters(node, self.members, self._caller.tls, self.config.replace_lost_voters)
-            self._replacing = node.tasks.spawn("voter_replacement", f"the voter replacement of {node.name}", work)
-            node.bridge.keep(self._replacing)
+            tasks.append(node.spawn("voter_replacement", "the voter replacement", work))
+        return tasks
 
     # ---- properties and settings -------------------------------------------------------------------------------------
 
@@ -416,7 +426,7 @@ class Raft(Generic[S]):
         changed = self.config.changes_to(config)
         for name, value in changed.items():
             node.change_setting(name, value)
-        node.take_timeout(config.request_timeout)
+        node.set_request_timeout(config.request_timeout)
         self._caller.config = config
 
     def __repr__(self) -> str:
@@ -535,6 +545,7 @@ class Raft(Generic[S]):
         taken = list(commands)
         if not set(map(type, taken)) <= {bytes}:
             taken = [command_bytes(data) for data in taken]
+
         outbox, timeout = await self._caller.open_outbox(False, timeout)
         ms = milliseconds(timeout)
         if not taken:

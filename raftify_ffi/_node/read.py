@@ -14,7 +14,7 @@ from .._errors import MachineFailed, RaftTimeout
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._util.lazy_call import Call
-from .lifecycle import RunningNode
+from .running import RunningNode
 
 S = TypeVar("S")
 T = TypeVar("T")

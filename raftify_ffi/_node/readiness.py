@@ -9,12 +9,12 @@ from .._errors import RaftError, Removed
 from .._ffi.library import lib
 from .._model.background import CLOSED
 from .._replicated.machine import Machine
-from .running import NodeCalls
+from .running import RunningNode
 
 _RETRY_DELAY_S: Final = 0.5
 
 
-async def watch_readiness(node: NodeCalls, machine: Machine | None) -> None:
+async def watch_readiness(node: RunningNode, machine: Machine | None) -> None:
     """Sets `node.caught_up` once a linearizable read has succeeded, and the store has its initial state."""
     while not node.caught_up:
         if node.status().leader_id is None:

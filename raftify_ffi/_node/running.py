@@ -1,7 +1,7 @@
 """The calls that a running node accepts: proposals, reads, requests, status and events. `Raft` validates its arguments
 and then delegates to these.
 
-Startup and shutdown are in `lifecycle.py`.
+`lifecycle.py` lists the other parts of a node.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import contextlib
 import json
 import os
 import time
+from collections.abc import Coroutine
 from dataclasses import replace
 from typing import Any
 
@@ -21,9 +22,10 @@ from .._bridge.reads import Readers
 from .._bridge.registry import bridge_of_running_loop
 from .._errors import Closed, MachineFailed, RaftError, RaftTimeout, plain_copy
 from .._ffi.library import ffi, lib
+from .._ffi.logs import NodeLog, loggers_of
 from .._ffi.pointer import Pointer
 from .._ffi.timeouts import Timeout, milliseconds, remaining, seconds
-from .._model.events import EventHub, EventStream
+from .._model.events import Event, EventHub, EventStream, RoleChanged
 from .._model.status import Role, Status
 from .._model.task_reports import TaskReports
 from .._telemetry.histograms import Durations, Measures
@@ -31,42 +33,48 @@ from .._telemetry.metrics import Disk, metrics_of
 from .._util.latch import Latch
 
 
-class NodeCalls:
+class RunningNode:
     """The operations on one run of a node. They can be called from any event loop, unless a method says that it needs
     the home loop, on which the node was started.
     """
 
-    def __init__(self, node_id: int, addr: str, request_timeout: float) -> None:
+    def __init__(self, node_id: int, addr: str, request_timeout: float, logger: object) -> None:
         self.node_id = node_id
         #: The address that others connect to. It has the actual port once the node is listening.
         self.addr = addr
         self.request_timeout = request_timeout
+        self.loggers = loggers_of(logger)
+        self.log = NodeLog(node_id, self.loggers["raft"])
         self.bridge = bridge_of_running_loop()
         self.home = self.bridge.loop
-        self.events = EventHub(self.home)
-        #: Set when startup has finished, to None or to the reason why the node cannot be used.
-        self._opened: Latch[RaftError | None] = Latch()
-        #: Set when shutdown is complete: to None after a close, otherwise to the error that stopped the node.
-        self.ended: Latch[RaftError | None] = Latch()
-        self._pointer: Pointer | None = None
-        self.measures = Measures()
-        self.tasks = TaskReports()
+
+        # Startup sets these once the engine has opened the node.
+        self.handle: Pointer | None = None
         self.directory: str | None = None
         self.applier: Applier | None = None
-        #: The outboxes for proposals, one for each event loop that calls the node. In a forked
-        #: child there are none.
+        self.tasks = TaskReports()
+
+        #: Set when startup has finished, to None or to the reason why the node cannot be used.
+        self.started: Latch[RaftError | None] = Latch()
+        #: Whether the store has caught up with the commit index at some point since startup.
+        self.caught_up = False
+        #: False once the node has begun its final snapshot.
+        self.accepts_proposals = True
+        #: Set when shutdown is complete: to None after a close, otherwise to the error that stopped the node.
+        self.ended: Latch[RaftError | None] = Latch()
+
+        #: The outboxes for proposals, one for each event loop that calls the node. In a forked child there are none.
         self.outboxes = Outboxes()
         #: The outboxes for commands in a session, which are applied at most once.
         self.once_outboxes = Outboxes()
         #: The home loop's readers, created on the first read.
         self.readers: Readers | None = None
-        #: Whether the store has caught up with the commit index at some point since startup.
-        self.caught_up = False
+
+        self.events = EventHub(self.home)
+        self.measures = Measures()
         #: Set when a command is applied or an event occurs.
-        self._progress = asyncio.Event()
-        self._last_status: Status | None = None
-        #: Whether the node rejects proposals, because it is taking its final snapshot.
-        self._draining = False
+        self.progress = asyncio.Event()
+        self._final_status: Status | None = None
 
     @property
     def name(self) -> str:
@@ -75,7 +83,7 @@ class NodeCalls:
     @property
     def is_open(self) -> bool:
         """Whether startup has finished."""
-        return self._opened.is_set()
+        return self.started.is_set()
 
     async def opened(self, timeout: Timeout, default: float) -> Timeout:
         """Waits for startup on behalf of a call that arrived early, and returns the call's remaining timeout. If
@@ -85,14 +93,44 @@ class NodeCalls:
         begun = time.monotonic()
         self.bridge.watch(asyncio.get_running_loop())
         try:
-            error = await self._opened.wait(limit)
+            error = await self.started.wait(limit)
         except asyncio.TimeoutError:
             raise RaftTimeout(f"{self.name} was still starting after {limit:g} s", retryable=True) from None
         if error is not None:
             raise plain_copy(error)
         return remaining(limit, begun)
 
-    # ---- requests ------------------------------------------------------------------------------------------------------------------------
+    def closed_during_startup(self) -> Closed:
+        return Closed(f"{self.name} was closed while it was starting")
+
+    def attach(self, pointer: Pointer) -> None:
+        """Takes the engine's node, which has just opened."""
+        self.handle = pointer
+        self.tasks = TaskReports(pointer)
+
+    def abandon_in_child(self) -> None:
+        """Makes every call in a forked child raise `Forked`."""
+        self.outboxes = Outboxes()
+        self.once_outboxes = Outboxes()
+        self.readers = None
+        if self.handle is not None:
+            self.handle.abandon_in_child()
+
+    # ---- tasks on the home loop --------------------------------------------------------------------------------------
+
+    def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Starts a task, and keeps it from being garbage collected."""
+        task = self.home.create_task(work)
+        self.bridge.keep(task)
+        return task
+
+    def spawn(self, name: str, what: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Like `create_task`, but the node's status reports a failure under `name`. `what` describes the task."""
+        task = self.tasks.spawn(name, f"{what} of {self.name}", work)
+        self.bridge.keep(task)
+        return task
+
+    # ---- requests ----------------------------------------------------------------------------------------------------
 
     @property
     def pointer(self) -> Pointer:
@@ -100,9 +138,9 @@ class NodeCalls:
         stopped.
         """
         self.bridge.check()
-        if self._pointer is None:
+        if self.handle is None:
             raise Closed(f"{self.name} is not open")
-        return self._pointer
+        return self.handle
 
     async def request(self, function: Any, *arguments: Any, timeout: Timeout, default: float) -> Any:
         """Calls `function(node, token, *arguments, timeout_ms, error)` of the library and returns
@@ -123,17 +161,28 @@ class NodeCalls:
     def outbox(self, *, once: bool = False) -> Outbox:
         """Returns the calling event loop's outbox. With `once`, returns the one for at-most-once commands."""
         self.bridge.check()
-        if self._draining:
+        if not self.accepts_proposals:
             raise Closed(f"{self.name} is closed", committed=False)
         outboxes, way = (self.once_outboxes, ONCE_FROM_NODE) if once else (self.outboxes, FROM_NODE)
         return outbox_of(outboxes, self.bridge, self.pointer, way, self.measures, self.request_timeout)
+
+    def reject_proposals(self) -> None:
+        """Makes later proposals raise `Closed`."""
+        self.accepts_proposals = False
+        self.outboxes.clear()
+        self.once_outboxes.clear()
+
+    def report_state_size(self) -> None:
+        """Tells the engine about a change of the state's size that no command has caused."""
+        if self.applier is not None:
+            self.applier.report_state_size()
 
     def change_setting(self, name: str, value: str) -> None:
         """Changes a setting of the library while the node runs."""
         key, text = name.encode(), value.encode()
         self.pointer.call(lib.raftify_node_set, key, len(key), text, len(text))
 
-    def take_timeout(self, request_timeout: float) -> None:
+    def set_request_timeout(self, request_timeout: float) -> None:
         """Changes the default deadline of calls."""
         self.request_timeout = request_timeout
         # The outboxes of other event loops have the old timeout. They are recreated on the next call.
@@ -145,28 +194,32 @@ class NodeCalls:
         self.readers = Readers(self.home, self.bridge.waiters, self.pointer)
         return self.readers
 
-    # ---- status and events ---------------------------------------------------------------------------------------------------------------
+    # ---- status and events -------------------------------------------------------------------------------------------
 
     def status(self) -> Status:
         """Returns the node's status. After shutdown, this is the final status, with the role `stopped`. Thread-safe."""
-        if self._last_status is None:
+        if self._final_status is None:
             try:
                 return self._read_status()
             except Closed:
                 pass
-        return self._last_status or Status(self.node_id, self.addr, Role.STOPPED)
+        return self._final_status or Status(self.node_id, self.addr, Role.STOPPED)
 
     def _read_status(self) -> Status:
         status = Status.from_json(self.status_text())
-        if status.role is Role.STOPPED and status.error is None and (failure := self._store_failure()):
+        if status.role is Role.STOPPED and status.error is None and (failure := self.store_failure()):
             status = replace(status, error=str(failure))  # the library knows only that it was closed
-        # A command counts as applied once its proposer has the result, even if the library has not
-        # been told yet.
-        told = self.applier.applied_index if self.applier is not None else 0
-        if told <= status.applied_index:
+
+        # A command counts as applied once its proposer has the result, even if the library has not been told yet.
+        applied = self.applier.applied_index if self.applier is not None else 0
+        if applied <= status.applied_index:
             return status
-        commit, last = max(told, status.commit_index), max(told, status.last_index)
-        return replace(status, applied_index=told, commit_index=commit, last_index=last)
+        return replace(
+            status,
+            applied_index=applied,
+            commit_index=max(applied, status.commit_index),
+            last_index=max(applied, status.last_index),
+        )
 
     def metrics(self) -> str:
         """Returns the metrics of the node. May be called from any thread."""
@@ -197,21 +250,28 @@ class NodeCalls:
         finally:
             lib.raftify_string_free(text[0])
 
-    def _store_failure(self) -> RaftError | None:
+    def store_failure(self) -> RaftError | None:
         """Returns the error for a node that was closed because its store had failed."""
         if self.applier is None or (fault := self.applier.fault) is None:
             return None
         return MachineFailed(f"{self.name} was stopped, because the task that runs its store failed: {text_of(fault)}")
 
-    def _keep_last_status(self, error: RaftError | None) -> Status:
+    def save_final_status(self, error: RaftError | None) -> Status:
         """Saves the final status, including the error that stops the node."""
         try:
             last = self._read_status()
         except RaftError:
             last = Status(self.node_id, self.addr, Role.STOPPED)
         role = Role.REMOVED if last.role is Role.REMOVED else Role.STOPPED
-        self._last_status = replace(last, role=role, error=str(error) if error is not None else last.error)
-        return self._last_status
+        self._final_status = replace(last, role=role, error=str(error) if error is not None else last.error)
+        return self._final_status
+
+    def publish(self, event: Event) -> None:
+        """Passes an event of the engine to the streams. Must be called on the home loop."""
+        if isinstance(event, RoleChanged):
+            self.tasks.role_changed()
+        self.events.publish(event)
+        self.progress.set()
 
     def event_stream(self, on_event: Any = None, timeout: float | None = None) -> EventStream:
         stream = EventStream(self.status, on_event, timeout)
@@ -223,9 +283,9 @@ class NodeCalls:
 
     async def progressed(self, seconds: float | None) -> None:
         """Waits up to `seconds` for a command to be applied or an event to occur. Must be called on the home loop."""
-        self._progress.clear()
+        self.progress.clear()
         # Not `wait_for`: before Python 3.12, it may swallow a cancellation.
-        waiting = asyncio.ensure_future(self._progress.wait())
+        waiting = asyncio.ensure_future(self.progress.wait())
         try:
             await asyncio.wait([waiting], timeout=seconds)
         finally:

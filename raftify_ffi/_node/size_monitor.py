@@ -17,7 +17,7 @@ from .._replicated.machine import Machine
 from .._replicated.size.estimate import TIME_SHARE, StateSize
 from .alarm_clock import internal_call
 from .leadership import CANNOT_LEAD, Member
-from .lifecycle import RunningNode
+from .running import RunningNode
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.
 _SLICE_S: Final = 0.004

@@ -27,7 +27,7 @@ from .._ffi.logs import raft_log
 from .._model.members import MemberChanges
 from .._model.status import PeerStatus, Role, Status
 from .._model.tls import TlsConfig
-from .lifecycle import RunningNode
+from .running import RunningNode
 
 #: The longest poll interval in seconds, and the minimum number of polls within the configured period.
 _MAX_POLL_INTERVAL_S: Final = 1.0

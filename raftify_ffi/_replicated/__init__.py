@@ -17,7 +17,7 @@
 - `costs.py`: how the library's parts declare the memory that their calls need.
 - `table/`: sorted maps for large state. `accounts.py`: connecting tables and the library's parts to the ledger.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.
-- `_node/initial_state.py`: the initial state. `_node/rollout.py`: the initial state and snapshot that a node triggers.
+- `_node/initial_state.py`: the initial state. `_node/maintenance.py`: the snapshots that a node triggers.
 - `_client/caller.py`: calls, from members (`_node/node_caller.py`) and clients (`_client/remote_caller.py`).
 - `calls.py`: the paths of parts.
 """

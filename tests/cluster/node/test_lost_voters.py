@@ -59,6 +59,6 @@ async def test_a_voter_that_only_the_leader_does_not_reach_is_kept(
 async def test_without_the_setting_a_lost_voter_stays_one(tmp_path: Path) -> None:
     async with LoopCluster(KeyValue, tmp_path, nodes=4) as cluster:
         led, _, lost, _ = await with_learner(cluster)
-        assert cluster[led].raft._replacing is None
+        assert cluster[led].raft._background == []
         await cluster[lost].kill()
         assert lost in cluster[led].status.voters

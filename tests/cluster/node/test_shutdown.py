@@ -27,8 +27,8 @@ from raftify_ffi import (
 )
 from raftify_ffi._bridge import bridge as _bridge
 from raftify_ffi._bridge import registry
+from raftify_ffi._bridge.open_node import Opening
 from raftify_ffi._ffi.library import lib
-from raftify_ffi._node import lifecycle
 
 # ---- loops that are closed under those who use them ------------------------------------------------------------------------------------
 
@@ -74,14 +74,14 @@ async def test_a_node_may_start_while_the_last_one_of_the_loop_ends(
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_nothing_is_freed_before_a_start_call_is_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     inside, go = threading.Event(), threading.Event()
-    opening = lifecycle.Opening._open
+    opening = Opening._open
 
     def slow(self: Any) -> Any:
         inside.set()
         assert go.wait(SOON)
         return opening(self)
 
-    monkeypatch.setattr(lifecycle.Opening, "_open", slow)
+    monkeypatch.setattr(Opening, "_open", slow)
     free, freed = lib.raftify_runtime_free, threading.Event()
 
     class Library:

@@ -52,7 +52,7 @@ async def main():
                 await refused
             except RaftError:
                 pass
-        assert not raft._running.spans._under_way
+        assert not raft._running.applier._spans._under_way
         finished = spans.get_finished_spans()
         try:
             await raft.propose(array.array("B", b"any buffer is one command"))

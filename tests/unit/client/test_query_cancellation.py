@@ -77,7 +77,7 @@ async def test_queued_queries_of_a_closed_client_never_start(tmp_path: Path, mon
     STARTED.clear()
     RELEASED.clear()
     async with one_node(tmp_path, Reports()) as raft:
-        queries = raft._caller.node()._queries
+        queries = raft._lifecycle.host._queries
         async with RaftServiceClient.connect(raft.addr) as client:
             await client.call(Reports.quick)  # a client's first call goes alone
             calls = asyncio.gather(

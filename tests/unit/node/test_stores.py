@@ -258,7 +258,7 @@ async def test_a_batch_that_is_cancelled_before_the_task_takes_it_over_stops_the
 
         def apply(self, command: bytes) -> Any:
             # This callback runs before the task does.
-            asyncio.get_running_loop().call_soon(self.raft._running._applier_task.cancel)  # type: ignore[union-attr]
+            asyncio.get_running_loop().call_soon(self.raft._lifecycle.shutdown._applier_task.cancel)  # type: ignore[union-attr]
             return asyncio.sleep(0, b"")
 
     store = Cancelled()

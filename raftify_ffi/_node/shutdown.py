@@ -1,0 +1,333 @@
+"""Stops a node.
+
+1. `close_gracefully` takes the final snapshot, and `begin_close` asks the engine to stop. It may also stop on its own.
+2. The engine sends CLOSED as its last record, which leads to `on_engine_stopped`.
+3. `_finish` lets the running store method return, and frees the engine's node.
+4. `end` closes the store, and notifies the waiters.
+
+If the home loop is blocked or closed, the node is shut down without it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import warnings
+from functools import partial
+from typing import Final
+
+from .._apply.applier import Applier
+from .._bridge.cross_loop import stands_still
+from .._bridge.routing import Source
+from .._errors import RaftError, Removed
+from .._ffi.library import lib
+from .._ffi.pointer import Pointer
+from .._ffi.timeouts import milliseconds
+from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
+from .._model.status import Role
+from .._replicated.machine import Machine
+from .._util.latch import Latch
+from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
+from .final_snapshot import take_final_snapshot
+from .running import RunningNode
+from .store_host import StoreHost
+
+#: How many extra seconds to wait for the engine after the deadline of a close.
+_CLOSE_SLACK_S: Final = 2.0
+#: The deadline of a close after the store has failed, or while the event loop ends.
+_URGENT_CLOSE_S: Final = 1.0
+
+
+class Shutdown:
+    """The end of one run of a node. `source` is the object that represents the node on its bridge."""
+
+    def __init__(self, source: Source, node: RunningNode, host: StoreHost, config: Config) -> None:
+        self._source = source
+        self._node = node
+        self._host = host
+        self._config = config
+
+        #: Whether the node was asked to stop.
+        self.is_requested = False
+        #: Whether the engine has stopped, or has never started.
+        self.is_finishing = False
+        #: How many seconds a running store method then has to return.
+        self._grace = config.request_timeout
+        #: Set when the engine has stopped the node, to None or to the reason.
+        self._engine_stopped: Latch[RaftError | None] = Latch()
+        self._applier_done = asyncio.Event()
+        self._snapshot_covers_log = False
+        #: Whether the directory was released without the home loop. The home loop completes the shutdown if it ever
+        #: runs again.
+        self._is_released = False
+
+        self._applier_task: asyncio.Task[None] | None = None
+        self._snapshot_task: asyncio.Task[None] | None = None
+        self._finish_task: asyncio.Task[None] | None = None
+
+    # ---- noticing that the node must stop ----------------------------------------------------------------------------
+
+    def supervise(self, applier: Applier, pointer: Pointer) -> None:
+        """Starts serving the store. From now on, if either the applier or the engine stops, so does the other."""
+        self._applier_task = self._node.create_task(self._supervise_applier(applier))
+        self._finish_task = self._node.create_task(self._finish(applier, pointer))
+
+    async def _supervise_applier(self, applier: Applier) -> None:
+        """Closes the node if the applier exits first, because commands would no longer be applied."""
+        was_cancelled = False
+
+        def stop_gracefully() -> bool:
+            # Before Python 3.11, Ctrl-C makes `asyncio.run` cancel all tasks at the same time.
+            nonlocal was_cancelled
+            if was_cancelled or self._host.machine is None or self.is_requested:
+                return False
+            was_cancelled = True
+            self.close_gracefully(_URGENT_CLOSE_S)
+            return True
+
+        applier.outlives_cancellation = stop_gracefully
+        try:
+            await self._host.serve(applier)
+            if was_cancelled:
+                raise asyncio.CancelledError
+        except asyncio.CancelledError:
+            self._applier_done.set()
+            if was_cancelled or not self.is_finishing:
+                await self._end_with_loop()
+            raise
+        except BaseException as error:
+            applier.failed(error)
+            if not isinstance(error, Exception):
+                raise
+        finally:
+            self._applier_done.set()
+            if applier.fault is not None and not applier.fault_reported:
+                self.begin_close(_URGENT_CLOSE_S)
+
+    async def _end_with_loop(self) -> None:
+        """Stops the node when the application cancels all tasks, which means that the event loop is shutting down."""
+        self.begin_close(_URGENT_CLOSE_S)
+        try:
+            await self._node.ended.wait()
+            if self._finish_task is not None:
+                # Otherwise the event loop would be closed while that task still runs.
+                await asyncio.wait([self._finish_task])
+        finally:
+            # This comes last, because it raises if warnings are treated as errors.
+            warnings.warn(
+                f"{self._node.name} was closed because its event loop ended; call close() before the loop ends",
+                ResourceWarning,
+                stacklevel=1,
+            )
+
+    # ---- asking the engine to stop -----------------------------------------------------------------------------------
+
+    @property
+    def drain_timeout(self) -> float:
+        """How long a stop may wait for the open transaction."""
+        if self._host.store.prepare_step is None:
+            return 0.0
+        return DEFAULT_DRAIN_TIMEOUT_S if self._config.drain_timeout is None else self._config.drain_timeout
+
+    def close_gracefully(self, limit: float | None, *, limits_snapshot: bool = False) -> None:
+        """Takes the final snapshot of a `Replicated` class, and then calls `begin_close(limit)`. Thread-safe.
+
+        The snapshot may take `shutdown_snapshot_timeout`, but with `limits_snapshot` no longer than `limit`.
+        """
+        node = self._node
+        machine = self._host.machine
+        snapshot_limit = self._config.shutdown_snapshot_timeout
+        if limits_snapshot and limit is not None:
+            snapshot_limit = min(snapshot_limit, limit)
+
+        is_serving = node.is_open and node.applier is not None and not self.is_requested
+        if machine is None or snapshot_limit <= 0 or not is_serving:
+            self.begin_close(limit)
+        elif node.accepts_proposals:
+            node.reject_proposals()
+            tell(node.home, self._close_after_snapshot, machine, snapshot_limit, limit)
+
+    def _close_after_snapshot(self, machine: Machine, snapshot_limit: float, limit: float | None) -> None:
+        self._snapshot_task = self._node.create_task(self._final_snapshot(machine, snapshot_limit))
+        self._snapshot_task.add_done_callback(lambda _: self.begin_close(limit))
+
+    async def _final_snapshot(self, machine: Machine, limit: float) -> None:
+        # Without a snapshot, the previous code can still rebuild the state that was acknowledged.
+        has_rewritten_history = self._host.code is not None and self._host.code.has_rewritten_history
+        if not self.is_requested and not has_rewritten_history:
+            self._snapshot_covers_log = await take_final_snapshot(self._node, machine, limit)
+
+    def begin_close(self, limit: float | None) -> None:
+        """Asks the engine to stop the node within `limit` seconds. Thread-safe."""
+        self.is_requested = True
+        pointer = self._node.handle
+        if pointer is None:
+            return
+        if limit is not None:
+            self._grace = limit
+
+        try:
+            with pointer as raw:
+                lib.raftify_node_close(raw, milliseconds(limit))
+        except RaftError:
+            return  # the node has already stopped
+
+        if limit is not None:
+            home = self._node.home
+            tell(home, lambda: home.call_later(limit + _CLOSE_SLACK_S, self.on_engine_stopped, None))
+
+    # ---- after the engine has stopped --------------------------------------------------------------------------------
+
+    def on_engine_stopped(self, error: RaftError | None) -> None:
+        self.is_finishing = True
+        self._engine_stopped.set(error)
+
+    async def _finish(self, applier: Applier, pointer: Pointer) -> None:
+        """Completes the shutdown after the engine's last record.
+
+        This task lasts as long as the node, because `asyncio.run` waits only for the tasks that it has cancelled.
+        """
+        with contextlib.suppress(asyncio.CancelledError):  # the event loop ends, so the applier's task closes the node
+            await self._engine_stopped.wait()
+
+        error = None
+        try:
+            error = self._save_outcome(applier, await self._engine_stopped.wait())
+            await self._stop_store(applier)
+            if self._snapshot_task is not None:
+                self._snapshot_task.cancel()
+                await asyncio.wait([self._snapshot_task])
+            self._record_last_command(applier)
+            await in_thread(lambda: pointer.retire(lib.raftify_node_free))
+        except asyncio.CancelledError:
+            # The event loop is shutting down, so do the rest without awaiting.
+            self.close_hard()
+            raise
+        finally:
+            self._node.bridge.sources.detach(pointer.number)
+            await self.end(error)
+
+    def _save_outcome(self, applier: Applier, error: RaftError | None) -> RaftError | None:
+        """Saves the final status, and returns the error that stopped the node, or None after a close."""
+        node = self._node
+        if error is None:
+            error = node.store_failure()
+        if error is not None:
+            error = self._host.explain(error, applier.fault)
+
+        last = node.save_final_status(error)
+        if error is None and not self.is_requested and last.role is Role.REMOVED:
+            # The node was not closed, so `terminate_on_remove` must have stopped it.
+            return Removed(f"{node.name} was removed from its cluster, and terminate_on_remove is set", committed=None)
+        return error
+
+    async def _stop_store(self, applier: Applier) -> None:
+        """Waits for the running store method to finish, and cancels it after the grace period."""
+        assert self._applier_task is not None
+        applier.stop()
+        if not self._applier_done.is_set():
+            await asyncio.wait([asyncio.ensure_future(self._applier_done.wait())], timeout=self._grace)
+        if not self._applier_done.is_set():
+            self._applier_task.cancel()
+            await asyncio.wait([self._applier_task], timeout=self._grace)
+
+        await applier.snapshots.stopped(self._grace)
+        await self._host.stop_queries(self._grace)
+
+    def _record_last_command(self, applier: Applier) -> None:
+        """Records up to which index the code of a `Replicated` class has run."""
+        host = self._host
+        if host.code is None or host.machine is None or self._is_released:
+            return
+
+        # Otherwise other members may have applied the rest of this node's log.
+        knows_last_command = self._snapshot_covers_log or not self._node.status().peers
+        if knows_last_command:
+            # The machine's index omits the entries that it could not decode.
+            host.code.end(max(host.machine.index, applier.applied_index))
+
+    async def end(self, error: RaftError | None) -> None:
+        """Closes the store, leaves the bridge and notifies the waiters. This also ends a node that failed to open."""
+        node = self._node
+        if node.home.is_closed():
+            return  # the caller is being garbage collected, and `close_hard` has ended the node
+
+        self.is_finishing = True
+        node.events.end(error)
+        try:
+            await self._host.close(error)
+        finally:
+            try:
+                await node.bridge.unregister(self._source, lambda: node.ended.set(error))
+            finally:
+                node.ended.set(error)
+            if not node.home.is_closed():
+                node.progress.set()
+
+    # ---- waiting, and stopping without the home loop -----------------------------------------------------------------
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether shutdown is complete, or as complete as a loop other than the home loop can make it."""
+        home_has_work = self._is_released and asyncio._get_running_loop() is self._node.home
+        return self._node.ended.is_set() and not home_has_work
+
+    async def wait(self, limit: float | None) -> None:
+        """Waits for shutdown to complete after `begin_close`. If the home loop is blocked for longer than `limit`, the
+        directory is released without it, and the home loop completes the shutdown when it runs again.
+        """
+        node = self._node
+        other_loop = node.bridge.watch(asyncio.get_running_loop())
+        if other_loop is None:
+            await node.ended.wait()
+            if self._is_released and self._finish_task is not None:
+                await asyncio.wait([self._finish_task])
+            return
+
+        while True:
+            try:
+                await node.ended.wait(limit)
+                return
+            except asyncio.TimeoutError:
+                if await other_loop.home_runs():
+                    continue
+            if node.handle is None:
+                raise stands_still(node.home, limit or 0, None)
+            await in_thread(partial(self._release_directory, node.handle))
+
+    def _release_directory(self, pointer: Pointer) -> None:
+        """Runs on a separate thread, regardless of the home loop. The directory's next user may also take over the
+        store's files, so this node applies nothing further.
+        """
+        self._is_released = True
+        if self._node.applier is not None:
+            self._node.applier.request_stop()
+        self._node.log.warning("closed without its event loop, because that loop is blocked or not running")
+
+        pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
+        self.on_engine_stopped(None)
+        self._notify_other_loops()
+
+    def close_hard(self) -> bool:
+        """Closes the node without an event loop. Returns False if it could not be freed."""
+        self.is_requested = True
+        self.is_finishing = True
+
+        is_freed = True
+        if (pointer := self._node.handle) is not None:
+            with contextlib.suppress(RaftError), pointer as raw:  # the node may have stopped
+                lib.raftify_node_close(raw, 0)
+            is_freed = pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
+
+        applier = self._node.applier
+        if applier is not None and applier.scheduler.threads is not None:
+            applier.scheduler.threads.end_threads()
+        self._notify_other_loops()
+        return is_freed
+
+    def _notify_other_loops(self) -> None:
+        """Notifies everything that is waiting for events, shutdown or startup. The home loop may be closed."""
+        node = self._node
+        node.events.end_from_anywhere()
+        node.ended.set(None)
+        node.started.set(node.closed_during_startup())

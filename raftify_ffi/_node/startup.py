@@ -1,0 +1,185 @@
+"""Starts a node: opens its store, opens the engine's node on a thread, and waits until both are serving."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+
+import msgspec
+
+from .._apply.replies import text_of
+from .._bridge.open_node import Opening
+from .._bridge.routing import Source
+from .._errors import (
+    Closed,
+    RaftError,
+    RaftTimeout,
+    StateDiverged,
+)
+from .._ffi.library import lib
+from .._ffi.logs import LEVEL_POLL_INTERVAL_S, level_name
+from .._ffi.pointer import Pointer
+from .._model.config import Config
+from .._model.paths import expand_path, resolved
+from .._util.cancel_scope import shielded, within_seconds
+from .._util.monkey_patching import uses_gevent
+from .running import RunningNode
+from .shutdown import Shutdown
+from .store_host import StoreHost
+
+
+class Startup:
+    """The start of one run of a node. It has its own task, so that a cancelled caller leaves nothing half open."""
+
+    def __init__(
+        self,
+        source: Source,
+        node: RunningNode,
+        host: StoreHost,
+        shutdown: Shutdown,
+        config: Config,
+        peers: Mapping[int, str] | None,
+        before_open: Callable[[Path], Awaitable[None]],
+    ) -> None:
+        """`source` receives the node's records. `before_open` is awaited with the node's directory."""
+        self._source = source
+        self._node = node
+        self._host = host
+        self._shutdown = shutdown
+        self._config = config
+        self._peers = peers
+        self._before_open = before_open
+
+        #: The lowest level at which the engine emits log records.
+        self._log_level = level_name(node.loggers)
+        #: The exception that kept the node from opening.
+        self._failure: BaseException | None = None
+        #: Whether `wait` has raised, and has therefore closed the node.
+        self.was_aborted = False
+
+        self._task_has_run = False
+        node.bridge.register(source)
+        self._task = node.create_task(self._run())
+        self._task.add_done_callback(self._on_done)
+
+    async def wait(self, limit: float | None) -> None:
+        """Returns once the node has restored its snapshot and is listening. If this raises, it closes the node."""
+        try:
+            started = shielded(self._task)
+            await (started if limit is None else within_seconds(limit, started))
+        except GeneratorExit:
+            raise  # the event loop is gone, so nothing can be awaited
+        except BaseException as error:
+            await self._abort()
+            is_from_node = error is self._failure or isinstance(error, RaftError)
+            if isinstance(error, asyncio.TimeoutError) and not is_from_node:
+                raise RaftTimeout(f"{self._node.name} did not start within {limit:g} s; it was closed") from None
+            raise
+
+    async def _abort(self) -> None:
+        """Waits up to `request_timeout` for the node to close, so that a caller that retries finds the directory free."""
+        self.was_aborted = True
+        if not self._node.ended.is_set():
+            self._shutdown.begin_close(0)
+            with contextlib.suppress(asyncio.TimeoutError):  # the disk is slow, and closing continues in the background
+                await self._node.ended.wait(self._node.request_timeout)
+
+    async def _run(self) -> None:
+        self._task_has_run = True
+        node = self._node
+        sources = node.bridge.sources
+        if uses_gevent():
+            node.log.warning(
+                "gevent has monkey-patched this process, so slow queries and disk writes block all of its greenlets; "
+                "run the node in a process of its own, such as `raftify_cli serve`, and connect to it as a client"
+            )
+
+        sources.starts()
+        try:
+            pointer = await self._open()
+        except BaseException as error:
+            self._failure = error
+            sources.started()
+            # After a close, callers waiting for the node to stop get no error.
+            reason = error if isinstance(error, RaftError) and not self._shutdown.is_requested else None
+            await self._shutdown.end(reason)
+            raise
+
+        node.attach(pointer)
+        applier = self._host.attach(pointer)
+        self._shutdown.supervise(applier, pointer)
+        self._host.start_checks()
+        sources.attach(pointer.number, self._source)
+        sources.started()
+        self._report_periodically(pointer)
+
+        if self._shutdown.is_requested:
+            self._shutdown.begin_close(0)
+        await self._host.serving
+        if self._shutdown.is_requested:
+            raise node.closed_during_startup()
+
+    async def _open(self) -> Pointer:
+        """Opens the store, and then the node in the engine. From then on, the node holds its directory."""
+        node = self._node
+        name = f"node-{node.node_id}"
+        log_dir = expand_path("log_dir", self._config.log_dir, holding=name)
+        directory = resolved(Path(log_dir, name))
+        await self._before_open(directory)
+
+        store_settings = await self._host.open(directory)
+        if self._shutdown.is_requested:
+            raise node.closed_during_startup()
+
+        opening = Opening(
+            node.bridge.runtime,
+            node.bridge.queue.raw,
+            self._config,
+            node.node_id,
+            node.addr,
+            self._peers,
+            self._host.store,
+            self._host.plan,
+            directory,
+            {"log_level": self._log_level, "log_dir": log_dir, **store_settings},
+        )
+        try:
+            raw = await node.bridge.open(opening)
+        except StateDiverged as error:
+            if not await self._host.reset_diverged(directory, error.index):
+                raise
+            return await self._open()
+
+        node.directory = str(directory)
+        return Pointer(raw, lib.raftify_node_number(raw), node.name)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        """Passes the outcome to the calls that arrived during startup."""
+        node = self._node
+        error = node.closed_during_startup() if task.cancelled() else task.exception()
+        if error is None or isinstance(error, RaftError):
+            node.started.set(error)
+        else:
+            failure = Closed(f"{node.name} did not start: {text_of(error)}")
+            failure.__cause__ = error
+            node.started.set(failure)
+
+        if task.cancelled() and not self._task_has_run:
+            # The event loop is shutting down. The bridge is torn down when the closed loop is detected.
+            node.events.end(None)
+            node.ended.set(None)
+
+    def _report_periodically(self, pointer: Pointer) -> None:
+        """Tells the engine what changes without notice: the levels of the loggers, and the use of the shares."""
+        if self._shutdown.is_finishing:
+            return
+        self._node.home.call_later(LEVEL_POLL_INTERVAL_S, self._report_periodically, pointer)
+
+        with contextlib.suppress(RaftError):  # the node has stopped
+            if (level := level_name(self._node.loggers)) != self._log_level:
+                text = level.encode()
+                pointer.call(lib.raftify_node_set_log_level, text, len(text))
+                self._log_level = level
+            self._node.change_setting("shares", msgspec.json.encode(self._host.shares()).decode())

@@ -1,0 +1,264 @@
+"""Hosts a node's store: opens it, passes it the engine's requests, and closes it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from .._apply.applier import Applier
+from .._apply.byte_store import ByteStore
+from .._apply.queries import Queries
+from .._apply.query_threads import QueryThreads
+from .._apply.reused_stores import reset_if_reused
+from .._capacity.host import resident_memory
+from .._capacity.plan import NodePlan, ShareOwner
+from .._errors import RaftError, WrongDirectory
+from .._ffi.event_queue import Record
+from .._ffi.library import lib
+from .._ffi.pointer import Pointer
+from .._model.config import Config, hung_program_of
+from .._model.native_config import checked
+from .._model.reentrancy import as_store
+from .._model.status import ShareStatus
+from .._model.store_interface import Host, Store
+from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
+from .._replicated.machine import Machine
+from .._replicated.state_id import repair_index_of
+from .._telemetry.tracing import ApplySpans
+from .changed_code import CodeWatch
+from .readiness import watch_readiness
+from .rebuild import Rebuild
+from .running import RunningNode
+from .store_reports import StoreReports
+from .switch_check import check_until_switch
+
+_EVENT_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
+_EVENT_PREPARE: Final[int] = lib.RAFTIFY_EVENT_PREPARE
+_EVENT_SNAPSHOT: Final[int] = lib.RAFTIFY_EVENT_SNAPSHOT
+_EVENT_DIGEST: Final[int] = lib.RAFTIFY_EVENT_DIGEST
+_EVENT_RESTORE: Final[int] = lib.RAFTIFY_EVENT_RESTORE
+_EVENT_QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
+_EVENT_QUERY_CANCELLED: Final[int] = lib.RAFTIFY_EVENT_QUERY_CANCELLED
+
+#: The library format of a store that declares none.
+_FIRST_FORMAT: Final = 1
+
+
+class StoreHost:
+    """The store of one run of a node, and the tasks that serve it. Used on the home loop."""
+
+    def __init__(
+        self,
+        node: RunningNode,
+        store: Store,
+        machine: Machine | None,
+        config: Config,
+        plan: NodePlan,
+        spans: ApplySpans | None,
+    ) -> None:
+        self._node = node
+        self._config = config
+        self._spans = spans
+        self.store = store
+        #: The state machine of a `Replicated` class, and the checks of its code.
+        self.machine = machine
+        self.code: CodeWatch | None = None
+        #: Set if startup has emptied a diverged store.
+        self._rebuild: Rebuild | None = None
+
+        self.plan = plan
+        #: The use of the share `runtime`. Later, it cannot be told apart from the use of the other shares.
+        self._memory_at_start = resident_memory()
+        if isinstance(store, ShareOwner):
+            store.use_plan(plan)
+
+        #: Resolved when the store is ready and the engine is listening. Holds the error if the node stops first.
+        self.serving: asyncio.Future[None] = node.home.create_future()
+        self._store_is_ready = False
+        self._reports = StoreReports(node)
+        self._queries: Queries | None = None
+        #: The tasks that are cancelled when the node stops.
+        self._background: list[asyncio.Task[None]] = []
+
+    # ---- opening -----------------------------------------------------------------------------------------------------
+
+    async def open(self, directory: Path) -> dict[str, object]:
+        """Prepares the store before the engine opens the directory. Returns the engine settings that result."""
+        settings: dict[str, object] = {}
+        if self.store.is_durable:
+            settings["applied_index"] = await self._open_durable_store(directory)
+
+        if self.machine is not None:
+            self.code = CodeWatch(self._node.node_id, self.machine, directory, self._config, self._store_failed)
+            settings |= self.code.settings()
+            await self.code.check_release()
+        return settings
+
+    async def _open_durable_store(self, directory: Path) -> int:
+        """Returns the store's applied index."""
+        self.store.host = Host(
+            self._config.max_proposal_size,
+            self._node.log.warning,
+            self._reports.set_notice,
+            self._store_failed,
+            self._reports.state_quota,
+            self._reports.set_disk_room,
+            self._reports.disk_status,
+            log_dir=str(directory),
+            addr=self._node.addr,
+        )
+        return int(checked("store.applied_index()", "count", await as_store(self.store.open)))
+
+    async def reset_diverged(self, directory: Path, index: int | None) -> bool:
+        """Empties a store that diverged at `index`, at most once. Returns whether the node can try to open again."""
+        if self._rebuild is not None:
+            return False
+        self._rebuild = await Rebuild.begin(self.store, str(directory), index)
+        if self._rebuild is None:
+            return False
+
+        node = self._node
+        node.loggers["raft"].error(f"{node.name} {self._rebuild}", extra={"node_id": node.node_id})
+        return True
+
+    def attach(self, pointer: Pointer) -> Applier:
+        """Connects the store to the engine's node, which has just opened. Returns the applier for `serve`."""
+        node = self._node
+        self._reports.node_opened()
+        status = json.loads(node.status_text())
+        if self.code is not None:
+            self.code.begin(node, status["held_index"], status["snapshot_index"])
+
+        applier = Applier(
+            pointer,
+            node.log,
+            self.store,
+            self._config.on_apply_error == "stop",
+            node.bridge.waiters,
+            held_index=status.get("held_index", 0),
+            on_progress=node.progress.set,
+            durations=node.measures.apply,
+            spans=self._spans,
+            tasks=node.tasks,
+        )
+        applier.has_started = False
+        node.applier = applier
+
+        if self.store.queries_on_thread:
+            scheduler = applier.scheduler
+            scheduler.read_on(QueryThreads(hung_program_of(self._config), scheduler.postpone, node.log))
+        if self.machine is not None:
+            self.machine.repair_index = lambda: repair_index_of(node.status_text())
+        self._queries = Queries(pointer, self.store.query, applier, node.log)
+        return applier
+
+    def start_checks(self) -> None:
+        """Starts the tasks that find out when the store has caught up, and when it is ready for the switch."""
+        node = self._node
+        self._background.append(node.spawn("readiness", "the readiness check", watch_readiness(node, self.machine)))
+        if self.store.switch_version and node.directory is not None:
+            checks = check_until_switch(self.store, Path(node.directory), node.status_text, node.change_setting)
+            self._background.append(node.spawn("switch_check", "the switch check", checks))
+
+    # ---- serving -----------------------------------------------------------------------------------------------------
+
+    async def serve(self, applier: Applier) -> None:
+        """Runs the applier until it is stopped or fails."""
+        node = self._node
+        if isinstance(self.store, ByteStore) and not self.store.is_durable and node.directory is not None:
+            reset = partial(reset_if_reused, self.store, Path(node.directory), node.ended, node.log)
+            await applier.scheduler.wait_for(as_store(reset))
+
+        self._store_is_ready = True
+        self._report_serving(applier)
+        await applier.run()
+
+    def on_listening(self) -> None:
+        """Called when the engine has restored the snapshot and accepts connections."""
+        applier = self._node.applier
+        assert applier is not None
+        applier.has_started = True
+        self._report_serving(applier)
+
+    def _report_serving(self, applier: Applier) -> None:
+        if self._store_is_ready and applier.has_started and not self.serving.done():
+            self.serving.set_result(None)
+
+    def on_request(self, record: Record) -> None:
+        """Passes a request of the engine to the applier, or a query to the store."""
+        applier = self._node.applier
+        assert applier is not None and self._queries is not None
+
+        token, index, _, data, _, kind, _, count, version = record
+        if kind == _EVENT_APPLY:
+            # The record ends with the format if the store supports more than one.
+            format = int.from_bytes(data[-4:], "little") if self.store.format > _FIRST_FORMAT else _FIRST_FORMAT
+            applier.put(ApplyRequest(token, count, data, version, index, format))
+        elif kind == _EVENT_PREPARE:
+            applier.put(PrepareRequest(token, count, data, version, time.monotonic()))
+        elif kind == _EVENT_QUERY:
+            if count and self.store.watched is not None:
+                self.store.watched.add(token, data)
+            self._queries.put(token, data)
+        elif kind == _EVENT_QUERY_CANCELLED:
+            self._queries.cancel(token)
+        elif kind == _EVENT_SNAPSHOT:
+            applier.put(SnapshotRequest(token, index))
+        elif kind == _EVENT_RESTORE:
+            applier.put(RestoreRequest(token, index))
+        elif kind == _EVENT_DIGEST:
+            applier.put(DigestRequest(token, index, data))
+
+    def shares(self) -> list[ShareStatus]:
+        """Returns the shares of memory and disk that the engine does not know."""
+        memory = self.plan.memory
+        return [
+            *(self.store.shares() if isinstance(self.store, ShareOwner) else ()),
+            ShareStatus("memory", "runtime", memory.runtime, self._memory_at_start),
+            ShareStatus("memory", "total", memory.total, resident_memory()),
+        ]
+
+    # ---- failing and closing -----------------------------------------------------------------------------------------
+
+    def _store_failed(self, error: Exception) -> None:
+        applier = self._node.applier
+        if applier is not None and not applier.has_ended:
+            self._node.log.critical("stopped, because its store failed: %s", error)
+            applier.failed(error)
+            applier.stop()
+
+    def explain(self, error: RaftError, fault: BaseException | None) -> RaftError:
+        """Adds the store's fault, or advice, to the error that has stopped the node."""
+        if self._rebuild is not None:
+            error = self._rebuild.explain(error, fault)
+
+        has_no_state = self.machine is not None and not self.machine.has_begun
+        if not (has_no_state and isinstance(fault, WrongDirectory)):
+            error.__cause__ = fault
+        elif self._config.changed_code != "refuse":
+            # The message already includes that of the fault.
+            error.args = (
+                f"{error}. During development, you can delete {self._node.directory} and the directories of all other "
+                "nodes, to start without data",
+            )
+        return error
+
+    async def stop_queries(self, timeout: float) -> None:
+        if self._queries is not None:
+            await self._queries.stop(timeout)
+
+    async def close(self, error: RaftError | None) -> None:
+        """Closes the store. If startup is still waiting for it, that fails with `error`."""
+        if not self.serving.done():
+            if self._node.handle is None:
+                self.serving.cancel()  # startup raises its own error
+            else:
+                self.serving.set_exception(error or self._node.closed_during_startup())
+
+        for task in self._background:
+            task.cancel()
+        await self.store.close()
