@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Literal
 
-from .._client.caller import caller_of
+from .._calls.caller import caller_of
 from .._client.client import RaftServiceClient
 from .._client.client_caller import ClientCaller
 from .._errors import HistoryLost, InvalidArgument, RaftError

@@ -13,6 +13,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Protocol, TypeVar, overload
 
+from .._calls.caller import caller_of
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2
@@ -27,7 +28,6 @@ from .._replicated.calls import Path
 from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.query_calls import question_of
 from .blocking_watch import BlockingWatch
-from .caller import caller_of
 from .client import RaftServiceClient
 from .client_threads import ClientThreads
 

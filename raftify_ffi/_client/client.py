@@ -17,6 +17,10 @@ from types import TracebackType
 from typing import Any, Final, Literal, overload
 
 from .._bridge.proposals import outcomes_of
+from .._calls import integrity
+from .._calls.activation import check_activation
+from .._calls.caller import Caller
+from .._calls.selections import ClientAt, Within
 from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.library import lib
@@ -42,11 +46,7 @@ from .._replicated.calls import Path
 from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.query_calls import question_of
 from .._telemetry.tracing import trace_proposals
-from . import integrity
-from .activation import check_activation
-from .caller import Caller
 from .client_caller import ClientCaller
-from .selections import ClientAt, Within
 
 #: The engine's default deadline for a change of the cluster is at least this long.
 _CHANGE_TIMEOUT_S: Final = 30.0

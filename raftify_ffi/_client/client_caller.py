@@ -9,6 +9,7 @@ from collections.abc import Awaitable
 from typing import Any, Final
 
 from .._bridge.proposals import Outbox
+from .._calls.call_marks import LATEST
 from .._errors import Closed, ConnectionFailed, InvalidArgument, RaftError, RaftTimeout
 from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib
@@ -17,7 +18,6 @@ from .._model.reentrancy import refuse_inside_store
 from .._model.status import Status
 from .._model.tls import pinned
 from .._model.url import ClusterUrl
-from .call_marks import LATEST
 from .connection import Connection
 from .remote_caller import RemoteCaller
 from .repeat import NativeRepeat, Repeat, Schedule

@@ -12,6 +12,8 @@ from typing import Any, Final, TypeVar
 
 from msgspec import msgpack
 
+from .._calls.caller import Caller
+from .._calls.routes import Route, Routes, call_prefix, guessed_route, root_route
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
 from .._ffi.timeouts import Timeout
 from .._model.tls import TlsConfig
@@ -21,9 +23,7 @@ from .._replicated.description import Description, describe_method
 from .._replicated.methods import Command, Method, Query
 from .._replicated.query_calls import late_query, question_of
 from .._replicated.replicated import LIBRARY, Interface, interface_of, signature_of, versions_of
-from .caller import Caller
 from .repeat import Repeat, Repeater, Schedule
-from .routes import Route, Routes, call_prefix, guessed_route, root_route
 
 T = TypeVar("T")
 

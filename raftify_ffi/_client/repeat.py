@@ -6,10 +6,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
+from .._calls.routes import Route
 from .._errors import RaftError
 from .._ffi.library import call, ffi, lib
 from .._ffi.pointer import Pointer
-from .routes import Route
 
 T = TypeVar("T")
 

@@ -11,7 +11,10 @@ from typing import Any, Final
 #: The modules of earlier releases that pickles name, and the modules that define their contents now.
 MOVED: Final = {
     "_blocking": "_client.blocking",
-    "_client.abandoned_batches": "_client.batcher",
+    "_client.abandoned_batches": "_calls.batcher",
+    "_client.batcher": "_calls.batcher",
+    "_client.routes": "_calls.routes",
+    "_client.selections": "_calls.selections",
     "_config": "_model.config",
     "_deserializers": "_legacy.deserializers",
     "_events": "_model.events",

@@ -6,7 +6,7 @@ import asyncio
 import time
 from typing import Any, Final
 
-from .._client.caller import Caller
+from .._calls.caller import Caller
 from .._errors import ApplyError, LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT

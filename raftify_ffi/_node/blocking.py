@@ -9,8 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar, cast
 
 from .._bridge.registry import reap_closed_loops
+from .._calls.caller import caller_of
 from .._client.blocking import BlockingClient
-from .._client.caller import caller_of
 from .._client.client import RaftServiceClient, client_for
 from .._client.client_threads import ClientThreads
 from .._errors import Closed, Forked, RaftError

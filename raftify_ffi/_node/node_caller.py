@@ -16,9 +16,9 @@ import msgspec
 
 from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
 from .._bridge.proposals import Outbox
-from .._client.call_marks import LATEST
-from .._client.caller import Caller
-from .._client.routes import Route, Routes, suffix_of
+from .._calls.call_marks import LATEST
+from .._calls.caller import Caller
+from .._calls.routes import Route, Routes, suffix_of
 from .._errors import Closed, FormatTooNew, InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib

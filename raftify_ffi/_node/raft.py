@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
 
 from .._apply.byte_store import inspect_store
 from .._bridge.proposals import outcomes_of
-from .._client import integrity
-from .._client.selections import NodeAt, Within
+from .._calls import integrity
+from .._calls.selections import NodeAt, Within
 from .._errors import Closed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.library import lib

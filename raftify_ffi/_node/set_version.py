@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from .._client.activation import check_activation
+from .._calls.activation import check_activation
 from .._ffi.library import lib
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.store_interface import Store

@@ -7,7 +7,7 @@ import time
 from functools import partial
 from typing import Final
 
-from .._client.caller import Caller
+from .._calls.caller import Caller
 from .._errors import LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT

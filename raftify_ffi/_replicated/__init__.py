@@ -18,6 +18,6 @@
 - `table/`: sorted maps for large state. `accounts.py`: connecting tables and the library's parts to the ledger.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.
 - `_node/initial_state.py`: the initial state. `_node/maintenance.py`: the snapshots that a node triggers.
-- `_client/caller.py`: calls, from members (`_node/node_caller.py`) and clients (`_client/remote_caller.py`).
+- `_calls/caller.py`: calls, from members (`_node/node_caller.py`) and clients (`_client/remote_caller.py`).
 - `calls.py`: the paths of parts.
 """

@@ -42,7 +42,7 @@ def costs(
 
 
 def heartbeat(command: C) -> C:
-    """Marks a command that only keeps something alive. It costs read scopes no barrier (`_client/call_marks.py`)."""
+    """Marks a command that only keeps something alive. It costs read scopes no barrier (`_calls/call_marks.py`)."""
     command.is_heartbeat = True
     return command
 

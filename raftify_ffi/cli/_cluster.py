@@ -125,7 +125,7 @@ async def first_alive(addrs: Sequence[str], timeout: float) -> list[str]:
 @asynccontextmanager
 async def connected(addrs: Sequence[str], timeout: float, *, session: bool = False) -> AsyncIterator[RaftServiceClient]:
     alive = await first_alive(addrs, timeout)
-    from .._client.caller import caller_of
+    from .._calls.caller import caller_of
     from .._client.client import RaftServiceClient
 
     async with RaftServiceClient.connect(*alive, tls=chosen_tls(), session=session) as client:

@@ -129,7 +129,7 @@ def member_replace(addr: str, old_id: int, new_id: int, new_addr: str, timeout: 
 
 
 async def _member_status(client: RaftServiceClient, timeout: float) -> Status:
-    from .._client.caller import caller_of
+    from .._calls.caller import caller_of
 
     return await caller_of(client).member_status(timeout)
 

@@ -39,7 +39,7 @@ _TRANSACTION_ID: Final = re.compile(r"[0-9a-f]{8}")
 def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
-    from .._client.caller import caller_of
+    from .._calls.caller import caller_of
     from .._sql.client.queries import run_query
     from .._sql.client.scripts import check_comments, statements_of
     from .._sql.errors import QUERY_WRITES
@@ -73,7 +73,7 @@ def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: 
 
 
 def _end_transaction(addr: str, name: str, timeout: float, output: str | None) -> None:
-    from .._client.caller import caller_of
+    from .._calls.caller import caller_of
     from .._sql.client.attempts import terminate
 
     with _on_database():

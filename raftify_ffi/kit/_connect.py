@@ -9,7 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar, overload
 
-from .._client.caller import Caller, Cluster, caller_of
+from .._calls.caller import Caller, Cluster, caller_of
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument, Refused
 from .._ffi.durations import Duration

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
 from .. import Query, Replicated
-from .._client.caller import caller_of
-from .._client.selections import At
+from .._calls.caller import caller_of
+from .._calls.selections import At
 from .._errors import (
     Closed,
     ConnectionFailed,

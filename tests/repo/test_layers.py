@@ -21,6 +21,7 @@ LAYERS = [
     ["_bridge"],
     ["_apply"],
     ["_replicated"],
+    ["_calls"],
     ["_client"],
     ["_node"],
     ["__init__"],

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from raftify_ffi._client.caller import Caller
+from raftify_ffi._calls.caller import Caller
 from raftify_ffi._client.loop_thread import _living
 
 

@@ -12,7 +12,7 @@ from itertools import accumulate
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from raftify_ffi._client.call_marks import LatestCall
+from raftify_ffi._calls.call_marks import LatestCall
 from raftify_ffi._sql.local import node
 
 MAX_BARRIER_AGE_S = 1.0

@@ -14,7 +14,7 @@ from harness import url_of
 from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient
-from raftify_ffi._client.caller import caller_of
+from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._sql.client.sessions import Session, Settings
 from raftify_ffi._sql.format import Request, read_request
 from raftify_ffi.kit import SqliteStore

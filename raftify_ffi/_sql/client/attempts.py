@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ..._client.caller import Caller, caller_of
+from ..._calls.caller import Caller, caller_of
 from ..._client.client import client_for
 from ..._errors import RaftError, RaftTimeout, Refused, ResultLost, plain_copy
 from ..._ffi.timeouts import DEFAULT, remaining

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from ..._client.caller import caller_of
+from ..._calls.caller import caller_of
 from ..._client.client import RaftServiceClient
 from ..._client.loop_thread import LoopThread, ProcessThreads, closed
 from ..._errors import Closed, InvalidArgument, RaftError

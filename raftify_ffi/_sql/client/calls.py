@@ -1,4 +1,4 @@
-"""Sends a client's SQL commands. Concurrent ones are batched into one (`_client/batcher.py`), because most of the
+"""Sends a client's SQL commands. Concurrent ones are batched into one (`_calls/batcher.py`), because most of the
 cost of a small command is the round trip.
 
 Batching does not change the outcome of any command:
@@ -19,8 +19,8 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from ..._client.batcher import AbandonedBatches, ByName
-from ..._client.caller import Caller
+from ..._calls.batcher import AbandonedBatches, ByName
+from ..._calls.caller import Caller
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout, milliseconds, remaining
 from ..commands import join_commands, read_command, with_single_caller_flag

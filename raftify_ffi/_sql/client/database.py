@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final, Literal, TypeVar
 
+from ..._calls.caller import Caller, Cluster, caller_of
 from ..._client.blocking import BlockingClient, threads_of
 from ..._client.blocking_watch import BlockingWatch
-from ..._client.caller import Caller, Cluster, caller_of
 from ..._errors import InvalidArgument, InvalidConfig
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Plain

@@ -12,7 +12,7 @@ import random
 import time
 from typing import Any, Final
 
-from ..._client.caller import Caller
+from ..._calls.caller import Caller
 from ..._errors import RaftTimeout, Refused
 from ..._ffi.timeouts import remaining
 from ..._model.quota import format_size

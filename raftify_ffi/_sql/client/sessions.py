@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
-from ..._client.caller import Caller
+from ..._calls.caller import Caller
 from ..._errors import Closed, RaftError, Refused
 from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import Interrupter

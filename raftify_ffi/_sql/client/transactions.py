@@ -19,8 +19,8 @@ from functools import partial
 from operator import length_hint
 from typing import Any, Final, TypeVar
 
+from ..._calls.caller import Caller, Cluster, caller_of
 from ..._client.blocking import BlockingClient, threads_of
-from ..._client.caller import Caller, Cluster, caller_of
 from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, remaining

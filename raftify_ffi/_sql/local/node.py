@@ -11,8 +11,8 @@ import time
 from typing import Final, NamedTuple
 
 from ..._apply.faults import LocalFault
-from ..._client.call_marks import LATEST
-from ..._client.caller import Caller
+from ..._calls.call_marks import LATEST
+from ..._calls.caller import Caller
 from ..._client.client_caller import ClientCaller
 from ..._errors import InvalidConfig, RaftError, Refused
 from ..._ffi.logs import raft_log

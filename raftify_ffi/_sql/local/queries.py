@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from ..._apply.faults import LocalFault
-from ..._client.caller import caller_of
+from ..._calls.caller import caller_of
 from ..._errors import RaftError, RaftTimeout, Refused, StorageError
 from ..._model.reentrancy import inside_store
 from ..._util.cancel_scope import cancel_all

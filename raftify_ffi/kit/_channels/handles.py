@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Generic, TypeVar
 
-from ..._client.batcher import ByName
+from ..._calls.batcher import ByName
 from ..._client.blocking_watch import BlockingWatch
 from ..._ffi.timeouts import Timeout
 from ..._model.watch import Watch

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from ..._client.caller import Caller
+from ..._calls.caller import Caller
 from ..._errors import ConnectionFailed, NoLeader, RaftError, RaftTimeout
 from ..._ffi.logs import raft_log
 from ..._model.background import spawn

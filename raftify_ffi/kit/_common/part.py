@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from ..._client.caller import Caller
+from ..._calls.caller import Caller
 from ..._client.remote_caller import RemoteCaller
 from ..._client.repeat import Repeater
 from ..._errors import InvalidArgument, Refused

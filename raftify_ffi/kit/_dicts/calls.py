@@ -1,11 +1,11 @@
-"""Sends a client's dict reads and writes. Concurrent ones for the same dict are batched (`_client/batcher.py`)."""
+"""Sends a client's dict reads and writes. Concurrent ones for the same dict are batched (`_calls/batcher.py`)."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Coroutine
 from typing import Any, Final, Generic, NamedTuple
 
-from ..._client.batcher import RETRY_ALONE, ByName
+from ..._calls.batcher import RETRY_ALONE, ByName
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from ..._replicated.arguments import MAX_COMMAND_ITEMS

@@ -17,7 +17,7 @@ from heapq import heappop, heappush
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from ..._client.batcher import ByName
+from ..._calls.batcher import ByName
 from ..._errors import Closed, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import Timeout
 from ..._model.background import spawn

@@ -1,4 +1,4 @@
-"""Sends a client's queue operations. Concurrent ones for the same queue are batched (`_client/batcher.py`)."""
+"""Sends a client's queue operations. Concurrent ones for the same queue are batched (`_calls/batcher.py`)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
-from ..._client.batcher import RETRY_ALONE, ByName
+from ..._calls.batcher import RETRY_ALONE, ByName
 from ..._client.repeat import Repeater
 from ..._errors import QuotaExceeded, RaftError
 from ..._ffi.event_queue import Answer

@@ -1,4 +1,4 @@
-"""Calls of many tasks that are made at the same time and go as one (`raftify_ffi/_client/batcher.py`)."""
+"""Calls of many tasks that are made at the same time and go as one (`raftify_ffi/_calls/batcher.py`)."""
 
 from __future__ import annotations
 

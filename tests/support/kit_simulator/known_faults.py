@@ -11,9 +11,9 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
 from raftify_ffi import kit
+from raftify_ffi._calls.batcher import AbandonedBatches
 from raftify_ffi._capacity.eviction import Eviction
 from raftify_ffi._capacity.limits import Limit
-from raftify_ffi._client.batcher import AbandonedBatches
 from raftify_ffi._replicated.size.verdicts import frees_space
 from raftify_ffi._replicated.snapshot.columns import Columns
 from raftify_ffi._replicated.table.field import TableType

@@ -15,7 +15,7 @@ from older_releases import older_environment
 from processes import run_command
 from sqlite_clusters import connect, session_of
 
-from raftify_ffi._client.caller import caller_of
+from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.format import read_fetch, read_request
 from raftify_ffi.kit import SqliteStore

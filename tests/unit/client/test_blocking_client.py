@@ -37,8 +37,8 @@ from raftify_ffi import (
     connect_blocking,
     query,
 )
+from raftify_ffi._calls.selections import ClientAt, Within
 from raftify_ffi._client.blocking import BlockingAt, BlockingClient, BlockingMembers, BlockingWithin
-from raftify_ffi._client.selections import ClientAt, Within
 from raftify_ffi._model.members import MemberChanges
 from raftify_ffi.testing import RaftClusters
 

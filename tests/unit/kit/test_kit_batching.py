@@ -1,4 +1,4 @@
-"""Calls of many tasks that are made at the same time and go as one (`raftify_ffi/_client/batcher.py`)."""
+"""Calls of many tasks that are made at the same time and go as one (`raftify_ffi/_calls/batcher.py`)."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftError, kit
-from raftify_ffi._client import batcher as _together
-from raftify_ffi._client.batcher import AbandonedBatches, Together, Traffic
+from raftify_ffi._calls import batcher as _together
+from raftify_ffi._calls.batcher import AbandonedBatches, Together, Traffic
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 

@@ -16,7 +16,7 @@ from raftify_ffi import (
     Status,
     Verification,
 )
-from raftify_ffi._client import integrity
+from raftify_ffi._calls import integrity
 
 
 async def started_at_index_5(timeout: object) -> bytes:

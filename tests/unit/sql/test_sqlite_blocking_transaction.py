@@ -19,7 +19,7 @@ from polling import TIMEOUT, until
 from sqlite_clusters import connect, session_of
 
 from raftify_ffi import Raft, RaftError, Refused
-from raftify_ffi._client.caller import caller_of
+from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._monitor.frame import frame
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.client.attempts import terminate

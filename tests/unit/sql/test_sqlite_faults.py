@@ -16,7 +16,7 @@ from sqlite_clusters import stores
 from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import RaftServiceClient, RaftTimeout, Refused
-from raftify_ffi._client.caller import Caller
+from raftify_ffi._calls.caller import Caller
 from raftify_ffi._model.prepare import WAIT
 from raftify_ffi._sql.commands import with_single_caller_flag, write_statement
 from raftify_ffi._sql.errors import NOT_PREPARED

@@ -17,7 +17,7 @@ from polling import TIMEOUT, until
 from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import Closed, LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
-from raftify_ffi._client.caller import caller_of
+from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._sql.client import attempts, replay
 from raftify_ffi._sql.client.transactions import abort
 from raftify_ffi._sql.format import Action, Request, write_request

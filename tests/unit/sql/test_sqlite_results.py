@@ -20,7 +20,7 @@ from polling import TIMEOUT, until
 from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import LeadershipLost, RaftServiceClient, RaftTimeout, Refused, StorageError
-from raftify_ffi._client.caller import caller_of
+from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._ffi import timeouts
 from raftify_ffi._sql import commands, format
 from raftify_ffi._sql.client import attempts, results

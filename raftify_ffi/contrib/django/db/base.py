@@ -18,7 +18,7 @@ from django.db.backends.sqlite3 import base, features, operations, schema
 from django.utils.asyncio import async_unsafe
 
 from .... import dbapi
-from ...._client.call_marks import LATEST, ReadScope
+from ...._calls.call_marks import LATEST, ReadScope
 from ...._sql.client.sessions import Session
 from ...._util.frameworks import version_problem
 from . import _migration_lock

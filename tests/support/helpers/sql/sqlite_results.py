@@ -11,7 +11,7 @@ from polling import TIMEOUT
 from sqlite_clusters import Send
 
 from raftify_ffi import RaftServiceClient
-from raftify_ffi._client.caller import caller_of
+from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._sql.client import attempts, results
 from raftify_ffi._sql.format import Fetch, read_fetch
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient
-from raftify_ffi._client.caller import caller_of
+from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._sql.client.sessions import Session, Settings
 
 ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n)"

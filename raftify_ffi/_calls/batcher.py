@@ -250,7 +250,7 @@ def _is_for_all(error: RaftError) -> bool:
 
 # Keeps a cancelled write from overtaking a later one when it is part of a batch.
 #
-# A session never applies a cancelled command after a later one. But a batch (`_client/batcher.py`) is one command
+# A session never applies a cancelled command after a later one. But a batch (`_calls/batcher.py`) is one command
 # for several callers, and is still retried for the others when one of them is cancelled. So later commands of
 # the same client or node wait until that batch has finished.
 
