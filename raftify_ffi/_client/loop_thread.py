@@ -43,6 +43,8 @@ C = TypeVar("C", bound=Closable)
 
 #: How many seconds pending calls have to finish after the close that ends them.
 _CLOSE_GRACE_S: Final = 1.0
+#: A signal that the system delivers to another thread does not wake the main thread, which must run its handler.
+_SIGNAL_CHECK_INTERVAL_S: Final = 1.0
 
 #: The threads that are still running. A forked child keeps its parent's entries here permanently, so that no finalizer
 #: touches their event loops.
@@ -68,7 +70,8 @@ class ThreadCall(Generic[T]):
         """Waits for the outcome, and returns or raises it. A signal handler, such as the one for Ctrl-C, may raise
         during the wait, and so may gevent for a timeout or a killed greenlet.
         """
-        self._end.acquire()
+        while not self._end.acquire(timeout=_SIGNAL_CHECK_INTERVAL_S):
+            pass
         error, self._error = self._error, None
         if error is None:
             return self._result

@@ -5,8 +5,8 @@ threads keep the process alive.
 
 Signals also belong to the application. This module handles none, and must not cause one that kills the process. To wake
 an event loop, a thread writes to the loop's pipe, whose other end the loop may be closing. If SIGPIPE has its default
-action, that write would kill the process. These threads therefore block SIGPIPE, and `tell` blocks it temporarily on
-the application's threads.
+action, that write would kill the process. `tell` therefore blocks SIGPIPE during the write. Otherwise these threads keep
+the signal mask that they inherit: any of them may run the application's code, whose child processes would inherit it too.
 """
 
 from __future__ import annotations
@@ -29,18 +29,6 @@ Thread = threading.Thread | RealThread
 EXIT_TIMEOUT_S: Final = 2.0
 
 _running: set[Thread] = set()
-
-#: The signals that these threads leave unblocked: those raised by a fault in the thread itself, and those used by
-#: profilers.
-_UNBLOCKED_SIGNAL_NAMES: Final = {"SIGABRT", "SIGBUS", "SIGFPE", "SIGILL", "SIGPROF", "SIGSEGV", "SIGSYS", "SIGTRAP"}
-_BLOCKED_SIGNALS: Final = {
-    number for number in signal.valid_signals() if getattr(number, "name", "") not in _UNBLOCKED_SIGNAL_NAMES
-}
-
-
-def _take_no_signals() -> None:
-    if sys.platform != "win32":
-        signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED_SIGNALS)
 
 
 def _sigpipe_kills() -> bool:
@@ -130,8 +118,7 @@ def start_daemon(body: Callable[[], object], name: str, *, awaited: bool = True,
     is_greenlet = is_patched and not real and own_thread() is None
 
     def run() -> None:
-        if not is_greenlet:  # that would block the signals of the application's thread
-            _take_no_signals()
+        if not is_greenlet:  # a greenlet runs on the application's thread
             mark_own_thread(thread)
         try:
             body()

@@ -1,4 +1,4 @@
-"""Signals belong to the program: none of them reaches a thread of the library, and none ends the
+"""Signals belong to the program: none of them reaches a thread of the engine, and none ends the
 program because of something that the library does."""
 
 from __future__ import annotations
@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import queue
 import signal
 import subprocess
 import sys
@@ -13,9 +14,14 @@ from pathlib import Path
 
 import pytest
 from child_environment import environment
-from harness import one_node
+from harness import one_node, quick_config
 from locations import PROGRAMS
+from polling import TIMEOUT
+from scripts import run_program
 from stores import KeyValue
+
+from raftify_ffi import Raft, Replicated, command, query
+from raftify_ffi._util.threads import start_callback
 
 PROGRAM = PROGRAMS / "default_sigpipe.py"
 TASKS = Path("/proc/self/task")
@@ -78,8 +84,7 @@ def test_a_peer_that_goes_away_does_not_end_a_program_that_leaves_sigpipe_alone(
 
 
 def test_a_loop_that_is_closed_while_a_thread_of_the_package_wakes_it_does_not_end_the_program(tmp_path: Path) -> None:
-    """The loop is closed between the two ends of its pipe: asyncio closes the reading end first.
-    A thread of the package takes no signal at all."""
+    """The loop is closed between the two ends of its pipe: asyncio closes the reading end first."""
     program = """
 import asyncio, signal, socket
 from raftify_ffi._util.threads import in_thread
@@ -95,9 +100,7 @@ async def main():
     working = asyncio.ensure_future(in_thread(work))
     while not working.done():
         await asyncio.sleep(0.01)
-    blocked = working.result()
-    assert {signal.SIGPIPE, signal.SIGINT, signal.SIGTERM, signal.SIGCHLD} <= blocked, blocked
-    assert not {signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGABRT} & blocked, blocked
+    assert not working.result(), "a child process would inherit these blocked signals"
     assert not signal.pthread_sigmask(signal.SIG_BLOCK, []), "the program's own thread is as it was"
     print("alive", flush=True)
 
@@ -170,3 +173,38 @@ assert not signal.sigpending()
     ran = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=120, cwd=tmp_path)
     told = ["a result", "an event", "the end", "the latch", "an answer", "a call"]
     assert (ran.returncode, ran.stdout.splitlines()) == (0, told), ran.stderr
+
+
+def blocked_in_child() -> str:
+    program = "import signal; print(signal.pthread_sigmask(signal.SIG_BLOCK, ()))"
+    return subprocess.check_output([sys.executable, "-S", "-c", program], text=True)
+
+
+class Parent(Replicated):
+    @command
+    def in_command(self) -> str:
+        return blocked_in_child()
+
+    @query
+    def in_query(self) -> str:
+        return blocked_in_child()
+
+
+def test_a_process_that_is_started_on_a_thread_of_the_package_has_no_blocked_signals(tmp_path: Path) -> None:
+    from_callback = queue.SimpleQueue()
+    with Raft.build_blocking(1, "127.0.0.1:0", Parent(), quick_config(tmp_path)) as raft:
+        # The kit starts `on_lost` in this way.
+        raft.read(lambda _: start_callback(lambda: from_callback.put(blocked_in_child()), "callback"))
+        masks = [raft.call(Parent.in_command), raft.call(Parent.in_query), from_callback.get(timeout=TIMEOUT)]
+    assert masks == ["set()\n"] * 3
+
+
+def test_a_signal_that_reaches_another_thread_interrupts_a_blocking_call(tmp_path: Path) -> None:
+    program = """
+import signal
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+with Raft.build_blocking(1, "127.0.0.1:0", KeyValue(), quick_config(tmp)) as raft:
+    threading.Timer(0.2, signal.raise_signal, [signal.SIGTERM]).start()
+    raft.wait()
+"""
+    assert run_program(tmp_path, program).returncode == 7
