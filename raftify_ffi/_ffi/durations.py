@@ -7,6 +7,8 @@ import re
 from datetime import timedelta
 from typing import Final
 
+from .._util.numpy_numbers import without_numpy
+
 #: A number of seconds, a `timedelta`, or a string such as `"500ms"` or `"1h30m"`.
 Duration = float | str | timedelta
 
@@ -23,6 +25,7 @@ def to_seconds(duration: object) -> float:
 
     The result may be negative or infinite. Callers check the range, which also rejects NaN.
     """
+    duration = without_numpy(duration)
     if isinstance(duration, timedelta):
         return duration.total_seconds()
     if isinstance(duration, (int, float)) and not isinstance(duration, bool):

@@ -13,6 +13,7 @@ from typing import Any, Final
 from .._errors import InvalidConfig
 from .._ffi.durations import DURATION_FORMS, to_seconds
 from .._ffi.library import call, ffi, lib
+from .._util.numpy_numbers import without_numpy
 from .paths import check_not_key_text
 from .sizes import SIZE_FORMS, to_bytes
 
@@ -46,6 +47,7 @@ def checked(field: str, kind: str, value: object) -> Any:
     """Returns the value if it is of the given kind, and otherwise raises `InvalidConfig`. `True` does not count as a
     number, nor 1 as `True`. A duration is returned in seconds, and a size in bytes.
     """
+    value = without_numpy(value)
     if kind == "seconds":
         if not 0 <= (seconds := to_seconds(value)) < math.inf:
             raise invalid(field, value, f"must be a non-negative duration; use {DURATION_FORMS}")

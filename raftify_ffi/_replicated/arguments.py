@@ -11,8 +11,9 @@ import msgspec
 from msgspec import msgpack
 
 from .._util.canonical import ordered
+from .._util.numpy_numbers import encode_numpy
 from .codec.annotations import Kind
-from .codec.compare import encode_numpy, identical, loss
+from .codec.compare import identical, loss
 from .codec.json_type import check_argument_depth
 from .codec.validation import check_shape
 from .codec.values import has_offsets, is_exact

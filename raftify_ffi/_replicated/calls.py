@@ -10,6 +10,7 @@ import msgspec
 from msgspec import msgpack
 
 from .._errors import InvalidArgument
+from .._util.numpy_numbers import encode_numpy
 from .description import query_at
 from .formats import NEWEST_FORMAT
 from .methods import Command, Method
@@ -39,7 +40,7 @@ class Path:
             )
         try:
             #: The encoded path, which follows the arguments in a log entry.
-            self.data = msgpack.encode(path)
+            self.data = msgpack.encode(path, enc_hook=encode_numpy)
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             raise InvalidArgument(f"{self._text}: {error}") from None
 

@@ -23,26 +23,8 @@ import msgspec
 from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
+from ..._util.numpy_numbers import encode_numpy, without_numpy
 from ..table.table_dict import TableDict
-
-#: By the `dtype.kind` of a numpy scalar.
-_NUMPY_TYPES: Final = {"b": bool, "i": int, "u": int, "f": float}
-
-
-def _without_numpy(value: Any) -> Any:
-    """Converts a numpy number to Python's. Returns any other value unchanged."""
-    if type(value).__module__ == "numpy" and getattr(value, "shape", None) == () and hasattr(value, "dtype"):
-        return _NUMPY_TYPES.get(value.dtype.kind, lambda same: same)(value)
-    return value
-
-
-def encode_numpy(value: Any) -> Any:
-    """The `enc_hook` for arguments."""
-    if (number := _without_numpy(value)) is value:
-        advice = "; convert it with .tolist()" if hasattr(value, "tolist") else ""
-        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported{advice}")
-    return number
-
 
 _encode: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
 
@@ -202,7 +184,7 @@ class _Walk:
         self._exact = exact
 
     def compare(self, value: Any, decoded: Any) -> Iterator[str]:
-        value = value.copy() if type(value) is TableDict else _without_numpy(value)
+        value = value.copy() if type(value) is TableDict else without_numpy(value)
         if type(value) is not type(decoded) and (self._exact or _loses_its_class(value, decoded)):
             yield _changed(value, decoded)
         elif (decoded_entries := _entries(decoded)) is not None and (entries := _entries(value)) is not None:

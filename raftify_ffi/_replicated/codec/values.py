@@ -16,6 +16,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._util.canonical import SETS, encode, ordered
+from ..._util.numpy_numbers import encode_numpy
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from ..formats import EXACT_VALUE_FORMAT
 from ..table.byte_table import TableBacked
@@ -27,7 +28,10 @@ from .stored import StoredDecoder
 from .validation import contents
 from .zones import decode_with_zones, has_zones, with_zone
 
-_encode: Final = msgpack.Encoder().encode
+_Encoder = Callable[[Any], bytes]
+_encode: Final[_Encoder] = msgpack.Encoder().encode
+#: Only queries may return numpy's numbers. A command that returns one fails, and old entries must replay to that result.
+_encode_query_result: Final[_Encoder] = msgpack.Encoder(enc_hook=encode_numpy).encode
 
 #: The container types whose empty results are cached.
 _CACHED_EMPTY_TYPES: Final = frozenset((list, dict))
@@ -96,12 +100,12 @@ class Codec:
             self._stored[keep_ints] = StoredDecoder(self._kind.annotation, self.encode, keep_ints)
         return self._stored[keep_ints]
 
-    def encode(self, value: Any) -> bytes:
+    def encode(self, value: Any, encoder: _Encoder = _encode) -> bytes:
         """Encodes a value without validating it. Large ints, UTC offsets and defaults are preserved."""
         if not (self._kind.unassigned or (self._kind.dates and has_offsets(value))):
             with suppress(OverflowError):
-                return _encode(value)
-        return _encode(ordered(value, digits=True, offsets=True))
+                return encoder(value)
+        return encoder(ordered(value, digits=True, offsets=True))
 
     def reject_hidden_values(self, data: bytes) -> None:
         """Raises `ValueError` if the data has a value that this class version lacks, and its older code cannot read."""
@@ -115,10 +119,10 @@ class Codec:
             return None
         return strip(encode(ordered(value, digits=True, offsets=True, times=with_zone)), self._kind.hidden)
 
-    def round_trip(self, value: Any, keep_ints: bool) -> tuple[bytes, Any]:
+    def round_trip(self, value: Any, keep_ints: bool, encoder: _Encoder = _encode) -> tuple[bytes, Any]:
         """Returns the encoded value, and what `restore` (with `keep_ints`) or `read_result` makes of it.
         Raises if the value is not of this type."""
-        data = self.encode(value)
+        data = self.encode(value, encoder)
         try:
             decoded = self._strict(data)
         except msgspec.ValidationError:
@@ -153,11 +157,11 @@ class _OlderCodec(Codec):
     def restore(self, data: Any) -> Any:
         return self._newest.restore(fill(data, self._defaults))
 
-    def encode(self, value: Any) -> bytes:
-        return strip(self._newest.encode(value), self._kind.hidden)
+    def encode(self, value: Any, encoder: _Encoder = _encode) -> bytes:
+        return strip(self._newest.encode(value, encoder), self._kind.hidden)
 
-    def round_trip(self, value: Any, keep_ints: bool) -> tuple[bytes, Any]:
-        data, decoded = self._newest.round_trip(value, keep_ints)
+    def round_trip(self, value: Any, keep_ints: bool, encoder: _Encoder = _encode) -> tuple[bytes, Any]:
+        data, decoded = self._newest.round_trip(value, keep_ints, encoder)
         return strip(data, self._kind.hidden), decoded
 
 
@@ -208,7 +212,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
         return in_format_1(value)
 
     def checked(value: Any, strict: bool) -> bytes:
-        data, back = codec.round_trip(value, keep_ints=False)
+        data, back = codec.round_trip(value, keep_ints=False, encoder=_encode_query_result if RUNNING.asks else _encode)
         if not identical(value, back):
             reject_sets(value)
             if lost := loss(value, back):
