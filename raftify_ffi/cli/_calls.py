@@ -47,6 +47,10 @@ class Typed(NamedTuple):
     at: str | None = None
 
 
+class _FileText(str):
+    """An argument that was read from a file."""
+
+
 named_option = click.option("--json", "named", metavar="JSON", help="Keyword arguments, as a JSON object.")
 at_option = click.option("--at", metavar="JSON", help="Path to a part, as a JSON array of names and keys.")
 data_option = click.option("--data", help="Query text, for a byte-level store.")
@@ -93,7 +97,7 @@ def call(
     at most once, even if it is retried.
     """
     if file is not None:
-        arguments += (os.fsdecode(_values.read(file)),)
+        arguments += (_FileText(os.fsdecode(_values.read(file))),)
     call_method(addr, Typed(method, arguments, named, at), timeout)
 
 
@@ -308,15 +312,17 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
     kind = type_of(parameter.type, exact_keys=True)
     parts = {type(part) for part in _parts(kind)}
     if inspect.StrType in parts:
-        return _checked(method, parameter, kind, text)
+        return _checked(method, parameter, kind, str(text))
     if inspect.BytesType in parts:
         return _checked(method, parameter, kind, os.fsencode(text))
+    takes_any_json = inspect.CustomType in parts
+    is_json_file = takes_any_json and isinstance(text, _FileText)
     text = text.removeprefix("\ufeff").strip()  # a file may have a byte order mark and a final newline
     try:
         return _decoded(parameter, text)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        reason = f": {error}" if text[:1] in ("[", "{") else ""
-        if not (reason and inspect.CustomType in parts):  # `Json` would take a malformed object for a string
+        reason = f": {error}" if is_json_file or text[:1] in ("[", "{") else ""
+        if not (reason and takes_any_json):  # `Json` would take malformed JSON for a string
             with suppress(msgspec.ValidationError):
                 return msgspec.convert(text, kind)
         raise _wrong(

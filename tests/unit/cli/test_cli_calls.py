@@ -19,7 +19,7 @@ from helpers.cli.cli_calls import Bank, Colour, Point
 from parts import Shop
 from typing_extensions import NotRequired, TypedDict
 
-from raftify_ffi import RaftTimeout
+from raftify_ffi import Json, RaftTimeout, Replicated, command
 from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.type_text import type_of
 from raftify_ffi._replicated.description import MethodDescription, description_of
@@ -165,6 +165,30 @@ async def test_the_methods_of_a_part_are_called_with_its_path(tmp_path: Path, ra
     assert "Lock has no method 'take'; available methods: claim(" in failure(
         await cli("call", '["till"]', "take"), ExitCode.USAGE
     )
+
+
+class Echo(Replicated):
+    @command
+    def value(self, value: Json) -> Json:
+        return value
+
+    @command
+    def text(self, text: str) -> str:
+        return text
+
+
+async def test_a_file_for_a_json_argument_must_hold_json(tmp_path: Path, raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(Echo, nodes=1)
+
+    async def call(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[str]:
+        return await asyncio.to_thread(raftify_cli, tmp_path, "call", "--timeout=60", *arguments, stdin=stdin)
+
+    addr = cluster.addrs[1]
+    for data in (b"", b"\n", b"// flags\n{}", b"a: 1", b'"open', "{}".encode("utf-16")):
+        assert "value must be" in failure(await call("--file=-", addr, "value", stdin=data), ExitCode.USAGE)
+    assert answer(await call("--file=-", addr, "value", stdin=b'"dark"\n')) == "dark"
+    assert answer(await call("--file=-", addr, "text", stdin=b"// flags\n")) == "// flags\n"
+    assert answer(await call(addr, "value", "dark")) == "dark"
 
 
 def test_dates_are_read_with_their_zone() -> None:
