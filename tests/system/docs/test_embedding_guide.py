@@ -10,7 +10,7 @@ from doc_examples import blocks_of, workspace_in
 from polling import TIMEOUT
 
 GUIDE = {block.directive: block.text for block in blocks_of("guides", "embedding.md")}
-PROGRAMS = ("flags.py", "service.py", "join.py", "app.py", "script.py")
+PROGRAMS = ("flags.py", "service.py", "join.py", "app.py", "script.py", "daemon.py")
 
 
 @pytest.fixture
@@ -55,6 +55,25 @@ def test_the_services_hand_over_their_work_and_accept_a_new_node_and_a_web_serve
 def test_the_script(workspace):
     done = workspace.run("python script.py")
     assert (done.stdout, done.stderr) == ("10 True\n", "")
+
+
+def test_sigterm_stops_the_service_with_a_snapshot(workspace):
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(workspace.start(f"python service.py {one}")) for one in (1, 2, 3)]
+        for node in nodes:
+            node.wait_for_line("ready:")
+        nodes[0].interrupt(signal.SIGTERM)
+        assert nodes[0].wait() == 0
+    assert list(workspace.directory.glob("flags-data/node-1/snapshots/*.snapshot"))
+
+
+def test_sigterm_stops_the_synchronous_program_with_a_snapshot(workspace):
+    with workspace.start("python daemon.py") as daemon:
+        workspace.wait_settled(1)
+        assert workspace.run("raftify_cli call --timeout 120 127.0.0.1:7001 set limit 1").returncode == 0
+        daemon.interrupt(signal.SIGTERM)
+        assert daemon.wait() == 0
+    assert list(workspace.directory.glob("daemon-data/node-1/snapshots/*.snapshot"))
 
 
 #: Runs the cells in a Jupyter kernel, and prints their output.

@@ -131,6 +131,20 @@ def test_the_counter_keeps_counting_after_its_leader_is_killed(workspace: Worksp
     assert not (workspace.directory / "logs").exists(), "the tutorial needs this directory for its own cluster"
 
 
+def test_the_counter_reports_a_lost_majority_and_resumes(workspace: Workspace) -> None:
+    program = workspace.adapt(text_of("save counter.py")).replace("request_timeout=60", "request_timeout=3")
+    (workspace.directory / "counter.py").write_text(program)
+    with ExitStack() as stack:
+        last, *others = (stack.enter_context(workspace.start(f"python counter.py {node_id}")) for node_id in "123")
+        last.wait_for_line(", leader ")
+        workspace.wait_settled(1, 2, 3)
+        for node in others:
+            node.kill()
+        last.wait_for_line("cannot count: ")
+        stack.enter_context(workspace.start("python counter.py 2"))
+        last.wait_for_line(", leader ")
+
+
 def test_the_byte_level_store_answers_a_client_and_restores_its_snapshot(workspace: Workspace) -> None:
     save(workspace, "total.py")
     with workspace.start("python total.py") as node:
