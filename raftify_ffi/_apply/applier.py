@@ -54,6 +54,8 @@ from .._telemetry.tracing import ApplySpans
 from .digests import Digester
 from .error_log import ErrorLog
 from .faults import WRONG_DATA, is_node_fault
+from .host_faults import host_fault_remedy
+from .interpreter_settings import InterpreterSettings
 from .preparer import Preparer
 from .replies import OUTCOME, Replies, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
@@ -100,6 +102,7 @@ class Applier:
         self._durations = durations or Histogram()
         #: Creates OpenTelemetry spans. None if the application does not use OpenTelemetry.
         self._spans = spans
+        self.settings = InterpreterSettings()
 
         # The requests, and the task that serves them.
         self._requests: deque[Request] = deque()
@@ -160,6 +163,7 @@ class Applier:
         """Serves requests until the applier is stopped. Raises only what must not be swallowed:
         `CancelledError`, `KeyboardInterrupt`, `SystemExit`."""
         enter_store()
+        self.settings.enter()
         try:
             self.report_state_size()
             while not self._stopping:
@@ -460,6 +464,9 @@ class Applier:
         then = f"; {remedy} and restart the node, which then applies the command again" if method == "apply" else ""
         if isinstance(error, WRONG_DATA):
             then = ""  # it has its own advice
+        elif host_remedy := host_fault_remedy(error):
+            cause = cause.rstrip(".: ")
+            then = f"; this process caused the error, so the node tries again at its next start; {host_remedy}"
         reason = f"{method} failed at index {index}: {cause}{then}".encode("utf-8", "replace")
         if not self._replies.machine_failed(request, index, reason) and isinstance(error, Closed):
             raise MachineStopped from error  # the store failed only because the node had already stopped

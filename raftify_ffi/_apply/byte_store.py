@@ -12,6 +12,7 @@ from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Apply, Batch, Digests, Quota, Store
 from .._util import introspect
 from .._util.threads import in_thread
+from .host_faults import host_fault_remedy
 
 
 def inspect_store(store: object) -> Store:
@@ -61,9 +62,15 @@ class ByteStore(Store, Digests, Quota):
             self._digest, self.digests = digest, self
         self.digest_version = _digest_version_of(store)
 
-    def open(self) -> Any:
+    async def open(self) -> Any:
         assert self._applied_index is not None
-        return self._applied_index()
+        try:
+            index = self._applied_index()
+            return await index if inspect.isawaitable(index) else index
+        except Exception as error:
+            if (remedy := host_fault_remedy(error)) is None:
+                raise
+            raise _unusable(self.original, f".applied_index() failed: {str(error).rstrip('.')}; {remedy}") from error
 
     def begin_batch(self, batch: Batch) -> Apply:
         apply = self._apply

@@ -7,7 +7,7 @@ a value rather than a disk, such as a date too large for the system.
 Misclassification is costly either way. A rejected command treated as a fault would stop every node, and again on every
 restart. A full disk treated as a rejection would make each node skip different commands, because disks of the same size
 fill up at about the same time. An exception that no command can cause is therefore a local fault, however it is
-wrapped.
+wrapped. So is one that the host process causes (`host_faults.py`).
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import errno
 from typing import Any, Final
 
 from .._errors import FormatTooNew, WrongDirectory
+from .host_faults import host_fault_remedy
 
 #: The base class of exception groups, which do not exist before Python 3.11.
 _EXCEPTION_GROUP: Final[Any] = getattr(builtins, "BaseExceptionGroup", ())
@@ -71,6 +72,8 @@ def is_node_fault(error: BaseException) -> bool:
 
 def _is_of_this_node(error: BaseException, itself: bool) -> bool:
     """Classifies one exception. `itself` is True for the exception that `apply` raised, and False for its causes."""
+    if host_fault_remedy(error) is not None:
+        return True
     one: BaseException | None = error
     seen: set[int] = set()
     while one is not None and id(one) not in seen:

@@ -87,7 +87,7 @@ class Queries:
         threads, query = self._applier.scheduler.threads, self._query
         try:
             if threads is None:
-                answer = query(data)
+                answer = self._applier.settings.query_context().run(query, data)
             elif (answer := self._shared.get(data)) is None or answer.done():
                 answer = threads.run(partial(query, data), partial(name_of_call, data), ("", data))
             if threads is not None and isinstance(answer, asyncio.Future):
@@ -124,6 +124,7 @@ class Queries:
             answer.cancel()
 
     async def _finish(self, token: int, answer: Awaitable[Any]) -> None:
+        self._applier.settings.enter()
         try:
             self._answered(token, await answer)
         except (Exception, SystemExit) as error:

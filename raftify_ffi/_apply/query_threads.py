@@ -23,7 +23,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextvars import Context, copy_context
+from contextvars import Context
 from functools import partial
 from typing import Any, Final
 
@@ -31,6 +31,7 @@ from .._errors import Closed, Refused
 from .._ffi.logs import NodeLog
 from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
+from .interpreter_settings import InterpreterSettings
 
 #: The advice included in messages about slow queries.
 SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
@@ -88,9 +89,9 @@ class Query:
         "turn",
     )  # fmt: skip
 
-    def __init__(self, work: Work, name: Callable[[], str], key: Key) -> None:
+    def __init__(self, work: Work, name: Callable[[], str], key: Key, context: Context) -> None:
         self._work = work
-        self._context: Context = copy_context()
+        self._context = context
         #: Returns the name of the query for messages.
         self.name = name
         self.key = key
@@ -205,6 +206,7 @@ class QueryThreads:
         #: `Scheduler.postpone` of the store.
         self._postpone = postpone
         self._log = log
+        self._settings = InterpreterSettings()
         self._loop = asyncio.get_running_loop()
         #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
         self._quick: dict[Key, float] = {}
@@ -232,16 +234,17 @@ class QueryThreads:
         """
         if self.is_stopped:
             raise self._closed()
+        context = self._settings.query_context()
         known = self._quick.get(key)
         if known is not None and 0.0 <= (begun := time.monotonic()) - known < _REPEAT_WINDOW_S:
             try:
-                return work(None)
+                return context.run(work, None)
             finally:
                 took = time.monotonic() - begun
                 self._note(name, key, begun, took)
                 if took >= _LOOP_STALL_S:
                     self._quick[key] = begun + _LOOP_BAN_S
-        query = Query(work, name, key)
+        query = Query(work, name, key, context)
         if self._one_by_one and not (self._line or self._encoding.locked()) and (thread := self._free_thread()):
             self._one_by_one = False
             self._flush_soon()

@@ -190,3 +190,11 @@ async def test_a_full_or_broken_database_stops_its_node_alone(
     assert await cluster.read(rows) == {"a": 2}
     await broken.start()
     assert await cluster.states_equal()
+
+
+def test_the_disk_store_runs_on_a_blocking_node(saved: dict[str, ModuleType], tmp_path: Path) -> None:
+    store = saved["disk_store.py"].DiskStore(str(tmp_path / "state.db"))
+    with Raft.build_blocking(1, "127.0.0.1:0", store, quick_config(tmp_path)) as raft:
+        raft.propose(told(["a", 1]))
+        assert raft.snapshot().index >= raft.read(lambda store: store.applied_index()) > 0
+    store.db.close()

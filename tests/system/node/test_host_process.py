@@ -66,3 +66,26 @@ client.within(60).call(Accounts.deposit, "ann")
     assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr
     assert not [path for path in tmp_path.glob("logs/node-1/**/*") if path.stat().st_mode & 0o077]
     assert balance_after_restart(tmp_path) == 4
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("work", ["await asyncio.to_thread(int)", "journal.write('x')"])
+def test_a_command_that_fails_because_the_program_exits_is_not_rejected(tmp_path, work):
+    program = f"""
+import atexit
+class Store(KeyValue):
+    async def apply(self, command):
+        {work}
+def propose():
+    try:
+        raft.propose(b"a=1")
+    except RaftError as error:
+        print(type(error).__name__, error)
+journal = open(tmp / "journal", "w")
+raft = Raft.build_blocking(1, "127.0.0.1:0", Store(), quick_config(tmp))
+raft.propose(b"a=0")
+atexit.register(propose)
+atexit.register(journal.close)
+"""
+    done = run_program(tmp_path, program)
+    assert done.stdout.startswith("MachineFailed") and "close the node before" in done.stdout, done.stderr

@@ -10,6 +10,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from contextvars import Context
 from typing import Any
 
 import pytest
@@ -196,7 +197,7 @@ def test_an_abandoned_query_frees_its_result() -> None:
         ended()
         del result
 
-    abandoned = Query(work, str, ("", b""))
+    abandoned = Query(work, str, ("", b""), Context())
     assert abandoned.give_up()
     abandoned.run()
     assert (abandoned.has_ended, len(results)) == (True, 0)

@@ -1,0 +1,292 @@
+"""What happens in one process never becomes a command's outcome."""
+
+import asyncio
+import decimal
+import signal
+import sqlite3
+import sys
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from decimal import Decimal
+from functools import partial
+
+import pytest
+from harness import free_addrs, one_node, quick_config
+
+from raftify_ffi import (
+    ApplyError,
+    InvalidConfig,
+    MachineFailed,
+    Raft,
+    RaftServiceClient,
+    Refused,
+    Replicated,
+    command,
+    query,
+)
+
+
+def recurse(depth):
+    return depth and recurse(depth - 1)
+
+
+def parse_or_refuse():
+    try:
+        int("1" * 1000)
+    except ValueError:
+        raise Refused("not a number") from None
+
+
+def raise_warning():
+    raise UserWarning("the stock is low")
+
+
+def warn_strictly():
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        warnings.warn("old", UserWarning, stacklevel=1)
+
+
+def imitate_python():
+    raise RuntimeError("can't start new thread")
+
+
+ACTIONS = {
+    "warn": partial(warnings.warn, "old", UserWarning),
+    "recurse": partial(recurse, 600),
+    "recurse forever": partial(recurse, -1),
+    "format": lambda: str(10**1000),
+    "parse or refuse": parse_or_refuse,
+    "signal": partial(signal.raise_signal, signal.SIGUSR2),
+    "raise a warning": raise_warning,
+    "warn strictly": warn_strictly,
+    "imitate Python": imitate_python,
+}
+
+
+class Steps(Replicated):
+    begun: int = 0
+    finished: int = 0
+
+    @command
+    def run(self, action: str) -> None:
+        self.begun += 1
+        ACTIONS[action]()
+        self.finished += 1
+
+    @query
+    def counts(self) -> tuple[int, int]:
+        return self.begun, self.finished
+
+    @command
+    def divide(self) -> Decimal:
+        return Decimal(2) / 3
+
+    @query
+    def divide_and_lower_precision(self) -> Decimal:
+        result = Decimal(2) / 3
+        decimal.getcontext().prec = 1
+        return result
+
+
+class Calling:
+    """A store that calls one function for every command and query."""
+
+    def __init__(self, function):
+        self.apply = self.query = lambda data: function()
+
+    def snapshot(self):
+        return b"empty"
+
+    def restore(self, snapshot):
+        pass
+
+
+# ---- the decimal context
+
+
+async def test_a_class_keeps_the_decimal_context_of_its_start(tmp_path):
+    with decimal.localcontext(decimal.Context(prec=5)) as host:
+        async with one_node(tmp_path, Steps()) as raft, RaftServiceClient.connect(raft.addr) as client:
+            host.prec = 2
+            host.rounding = decimal.ROUND_DOWN
+            for caller in (raft, client) * 3:  # a repeated query runs on the event loop
+                assert await caller.call(Steps.divide_and_lower_precision) == Decimal("0.66667")
+                assert await caller.call(Steps.divide) == Decimal("0.66667")
+        assert host.prec == 2
+
+
+def divide():
+    return str(Decimal(2) / 3).encode()
+
+
+async def divide_later():
+    await asyncio.sleep(0)
+    return divide()
+
+
+@pytest.mark.parametrize("function", [divide, divide_later])
+def test_a_store_on_a_blocking_node_keeps_the_decimal_context_of_its_start(tmp_path, function):
+    with (
+        decimal.localcontext(decimal.Context(prec=5)) as host,
+        Raft.build_blocking(1, "127.0.0.1:0", Calling(function), quick_config(tmp_path)) as raft,
+    ):
+        host.traps[decimal.Inexact] = True
+        assert raft.propose(b"x") == raft.query(b"x") == b"0.66667"
+
+
+# ---- global settings and signal handlers
+
+
+@contextmanager
+def changed(read, write, value):
+    before = read()
+    write(value)
+    try:
+        yield
+    finally:
+        write(before)
+
+
+@contextmanager
+def warnings_as_errors():
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", UserWarning)
+        yield
+
+
+def handling(handler):
+    return changed(partial(signal.getsignal, signal.SIGUSR2), partial(signal.signal, signal.SIGUSR2), handler)
+
+
+def raising_handler(number, frame):
+    raise ValueError("shut down")
+
+
+def one_shot_handler(*arguments):
+    signal.signal(signal.SIGUSR2, signal.SIG_IGN)
+    raise Refused("shut down")
+
+
+def deleting_handler(number, frame):
+    del number, frame
+    raise TimeoutError
+
+
+low_recursion_limit = partial(changed, sys.getrecursionlimit, sys.setrecursionlimit, 400)
+high_recursion_limit = partial(changed, sys.getrecursionlimit, sys.setrecursionlimit, 4000)
+few_digits = partial(changed, sys.get_int_max_str_digits, sys.set_int_max_str_digits, 640)
+
+
+@pytest.mark.filterwarnings("ignore:old")
+@pytest.mark.parametrize(
+    ("action", "change", "remedy"),
+    [
+        ("warn", warnings_as_errors, "warnings into errors"),
+        ("recurse", low_recursion_limit, "lowering the recursion limit"),
+        ("format", few_digits, "an integer's digits"),
+        ("parse or refuse", few_digits, "an integer's digits"),
+        ("signal", partial(handling, raising_handler), "add_signal_handler"),
+        ("signal", partial(handling, one_shot_handler), "add_signal_handler"),
+        ("signal", partial(handling, deleting_handler), "add_signal_handler"),
+    ],
+)
+async def test_a_command_that_the_host_breaks_is_applied_whole_after_a_restart(tmp_path, action, change, remedy):
+    (addr,) = free_addrs(1)
+    async with one_node(tmp_path, Steps(), addr=addr, shutdown_snapshot_timeout=60) as raft:
+        with change(), pytest.raises(MachineFailed, match=remedy):
+            await raft.call(Steps.run, action)
+
+    with handling(signal.SIG_IGN):
+        async with one_node(tmp_path, Steps(), addr=addr) as raft:
+            assert await raft.call(Steps.counts) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("action", "setting"), [("warn", warnings_as_errors), ("recurse", low_recursion_limit), ("format", few_digits)]
+)
+async def test_a_setting_from_before_the_start_rejects_a_command_and_its_replay(tmp_path, action, setting):
+    (addr,) = free_addrs(1)
+    with setting():
+        for starts in (1, 2):
+            async with one_node(tmp_path, Steps(), addr=addr, shutdown_snapshot_timeout=0) as raft:
+                with pytest.raises(ApplyError):
+                    await raft.call(Steps.run, action)
+                assert await raft.call(Steps.counts) == (starts, 0)
+
+
+@pytest.mark.parametrize(
+    ("action", "change"),
+    [
+        ("raise a warning", warnings_as_errors),
+        ("warn strictly", few_digits),
+        ("recurse forever", high_recursion_limit),
+        ("imitate Python", partial(handling, raising_handler)),
+    ],
+)
+async def test_an_error_that_every_node_has_stays_an_outcome(tmp_path, action, change):
+    async with one_node(tmp_path, Steps()) as raft:
+        with change(), pytest.raises(ApplyError):
+            await raft.call(Steps.run, action)
+        assert await raft.call(Steps.counts) == (1, 0)
+
+
+def test_a_signal_that_the_program_is_still_handling_is_no_fault(tmp_path):
+    async def reject():
+        async with one_node(tmp_path, Steps()) as raft:
+            with pytest.raises(ApplyError):
+                await raft.call(Steps.run, "raise a warning")
+
+    with handling(raising_handler), closing(asyncio.new_event_loop()) as loop:
+        try:
+            signal.raise_signal(signal.SIGUSR2)
+        except ValueError:
+            loop.run_until_complete(reject())
+        else:
+            pytest.fail("the handler did not run")
+
+
+# ---- threads
+
+
+def assert_stops_blocking_node(directory, function, remedy):
+    with Raft.build_blocking(1, "127.0.0.1:0", Calling(function), quick_config(directory)) as raft:
+        with pytest.raises(MachineFailed, match=remedy):
+            raft.propose(b"x")
+        with pytest.raises(MachineFailed):
+            raft.wait()
+
+
+def test_a_connection_of_another_thread_stops_the_node(tmp_path):
+    with closing(sqlite3.connect(":memory:")) as db:
+        assert_stops_blocking_node(tmp_path, db.commit, "check_same_thread=False")
+
+
+def test_a_closed_connection_stops_the_node(tmp_path):
+    db = sqlite3.connect(":memory:", check_same_thread=False)
+    db.close()
+    assert_stops_blocking_node(tmp_path, db.commit, "close the node before")
+
+
+def test_an_executor_that_has_shut_down_stops_the_node(tmp_path):
+    executor = ThreadPoolExecutor()
+    executor.shutdown()
+    assert_stops_blocking_node(tmp_path, partial(executor.submit, int), "close the node before")
+
+
+def test_a_future_of_another_event_loop_stops_the_node(tmp_path):
+    with closing(asyncio.new_event_loop()) as other:
+        assert_stops_blocking_node(tmp_path, other.create_future, "the node's event loop")
+
+
+def test_a_call_that_needs_the_main_thread_stops_the_node(tmp_path):
+    assert_stops_blocking_node(tmp_path, partial(signal.signal, signal.SIGUSR2, signal.SIG_IGN), "out of the store")
+
+
+def test_a_durable_store_with_a_connection_of_another_thread_is_told_the_remedy(tmp_path):
+    with closing(sqlite3.connect(":memory:")) as db:
+        store = Calling(bytes)
+        store.applied_index = lambda: db.execute("SELECT 0").fetchone()[0]
+        with pytest.raises(InvalidConfig, match="check_same_thread=False"):
+            Raft.build_blocking(1, "127.0.0.1:0", store, quick_config(tmp_path))
