@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
@@ -44,6 +45,7 @@ from .._replicated.methods import Method, P, Query, R
 from .._replicated.query_calls import question_of
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
+from .._util.cancel_scope import despite_cancellation
 from .conditions import wait_for_conditions
 from .leadership import Leadership
 from .lifecycle import Lifecycle
@@ -128,6 +130,8 @@ class Raft(Generic[S]):
         self._caller = NodeCaller(self._node_id, config, store, self._machine)
         self._join_ticket: ClusterJoinTicket | None = None
         self._logger: object = None
+        #: Whether the `async with` block has ended.
+        self._block_has_ended = False
         self._starting: asyncio.Task[None] | None = None
 
     # ---- building a node ---------------------------------------------------------------------------------------------
@@ -294,6 +298,9 @@ class Raft(Generic[S]):
 
         Closing is idempotent. Inside a method of the store, this only requests the shutdown and returns immediately,
         because the node cannot stop until that method returns.
+
+        Cancelling this call only stops the waiting. At the end of `async with`, and in a `finally` block after a
+        cancellation, it waits regardless.
         """
         limit = seconds(timeout, self.config.request_timeout)
         self._caller.is_closed = True
@@ -308,6 +315,13 @@ class Raft(Generic[S]):
         if inside_store():
             return
 
+        is_cleanup = self._block_has_ended or isinstance(sys.exc_info()[1], asyncio.CancelledError)
+        if is_cleanup:
+            await despite_cancellation(asyncio.get_running_loop().create_task(self._wait_closed(lifecycle, limit)))
+        else:
+            await self._wait_closed(lifecycle, limit)
+
+    async def _wait_closed(self, lifecycle: Lifecycle, limit: float | None) -> None:
         await lifecycle.shutdown.wait(limit)
         for task in self._background:
             if task.get_loop() is asyncio.get_running_loop():
@@ -320,6 +334,7 @@ class Raft(Generic[S]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._block_has_ended = True
         await self.close()
 
     def is_finished(self) -> bool:

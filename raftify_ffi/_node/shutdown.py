@@ -149,7 +149,15 @@ class Shutdown:
 
     def _close_after_snapshot(self, machine: Machine, snapshot_limit: float, limit: float | None) -> None:
         self._snapshot_task = self._node.create_task(self._final_snapshot(machine, snapshot_limit))
-        self._snapshot_task.add_done_callback(lambda _: self.begin_close(limit))
+        self._snapshot_task.add_done_callback(partial(self._on_snapshot_done, limit))
+
+    def _on_snapshot_done(self, limit: float | None, task: asyncio.Task[None]) -> None:
+        if task.cancelled() and not self.is_finishing:
+            self._node.log.warning(
+                "stopping without a final snapshot, because the event loop ended before close() had returned. Start "
+                "this node with the same code, and stop it again before you change a command"
+            )
+        self.begin_close(limit)
 
     async def _final_snapshot(self, machine: Machine, limit: float) -> None:
         # Without a snapshot, the previous code can still rebuild the state that was acknowledged.

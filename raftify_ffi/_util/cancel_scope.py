@@ -107,3 +107,20 @@ async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
     if not await finishes(task, limit):
         raise asyncio.TimeoutError
     return task.result()
+
+
+async def despite_cancellation(task: asyncio.Future[None]) -> None:
+    """Waits for the task even if the caller is cancelled, and raises that cancellation afterwards.
+
+    Waiting a second time is not enough: anyio cancels the caller at every await until it has left the cancelled scope.
+    """
+    cancellation = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancellation = error
+
+    task.result()
+    if cancellation is not None:
+        raise cancellation
