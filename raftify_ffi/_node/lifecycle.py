@@ -29,6 +29,7 @@ from .._model.store_kind import SQL_STORE
 from .._replicated.machine import Machine
 from .._telemetry.tracing import ApplySpans
 from .._util.monkey_patching import in_notebook
+from .directory_conflict import DirectoryConflict
 from .running import RunningNode
 from .shutdown import Shutdown
 from .startup import Startup
@@ -61,7 +62,10 @@ class Lifecycle:
         self.node = RunningNode(node_id, addr, config.request_timeout, logger)
         self.host = StoreHost(self.node, store, machine, config, plan, spans)
         self.shutdown = Shutdown(self, self.node, self.host, config)
-        self.startup = Startup(self, self.node, self.host, self.shutdown, config, peers, self._close_predecessor)
+        conflict = DirectoryConflict(self.node.log, _is_held_here, lambda: self.shutdown.is_requested)
+        self.startup = Startup(
+            self, self.node, self.host, self.shutdown, config, peers, self._close_predecessor, conflict
+        )
 
     @property
     def can_be_retried(self) -> bool:
@@ -111,3 +115,8 @@ class Lifecycle:
 
     def forked(self) -> None:
         self.node.abandon_in_child()
+
+
+def _is_held_here(directory: Path) -> bool:
+    """Returns whether a node of this process holds the directory."""
+    return any(isinstance(one, Lifecycle) and one.node.directory == str(directory) for one in nodes_and_clients())

@@ -14,6 +14,7 @@ from .._bridge.open_node import Opening
 from .._bridge.routing import Source
 from .._errors import (
     Closed,
+    DirectoryInUse,
     RaftError,
     RaftTimeout,
     StateDiverged,
@@ -25,6 +26,7 @@ from .._model.config import Config
 from .._model.paths import expand_path, resolved
 from .._util.cancel_scope import shielded, within_seconds
 from .._util.monkey_patching import uses_gevent
+from .directory_conflict import DirectoryConflict
 from .running import RunningNode
 from .shutdown import Shutdown
 from .store_host import StoreHost
@@ -42,6 +44,7 @@ class Startup:
         config: Config,
         peers: Mapping[int, str] | None,
         before_open: Callable[[Path], Awaitable[None]],
+        conflict: DirectoryConflict,
     ) -> None:
         """`source` receives the node's records. `before_open` is awaited with the node's directory."""
         self._source = source
@@ -51,6 +54,7 @@ class Startup:
         self._config = config
         self._peers = peers
         self._before_open = before_open
+        self._conflict = conflict
 
         #: The lowest level at which the engine emits log records.
         self._log_level = level_name(node.loggers)
@@ -129,7 +133,18 @@ class Startup:
         directory = resolved(Path(log_dir, name))
         await self._before_open(directory)
 
-        store_settings = await self._host.open(directory)
+        while not self._shutdown.is_requested:
+            has_read_store = False
+            try:
+                store_settings = await self._host.open(directory)
+                has_read_store = self._host.store.is_durable
+                return await self._open_engine(directory, {"log_dir": log_dir, **store_settings})
+            except DirectoryInUse as error:
+                await self._conflict.resolve(directory, error, has_read_store=has_read_store)
+        raise node.closed_during_startup()
+
+    async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> Pointer:
+        node = self._node
         if self._shutdown.is_requested:
             raise node.closed_during_startup()
 
@@ -143,7 +158,7 @@ class Startup:
             self._host.store,
             self._host.plan,
             directory,
-            {"log_level": self._log_level, "log_dir": log_dir, **store_settings},
+            {"log_level": self._log_level, **settings},
         )
         try:
             raw = await node.bridge.open(opening)
