@@ -167,6 +167,7 @@ if TYPE_CHECKING:
     from ._model.ticket import ClusterJoinTicket
     from ._model.tls import TlsConfig
     from ._node.blocking import BlockingRaft
+    from ._node.blocking_leadership import BlockingLeadership
     from ._node.leadership import Leadership
     from ._node.legacy_handle import RaftNode
     from ._node.raft import Raft, wait_for_termination
@@ -269,6 +270,7 @@ _EXPORTS: Final = {
     "_node.leadership": ("Leadership",),
     "_node.legacy_handle": ("RaftNode",),
     "_node.blocking": ("BlockingRaft",),
+    "_node.blocking_leadership": ("BlockingLeadership",),
     "_node.raft": ("Raft", "wait_for_termination"),
     "_replicated.codec.additions": ("Since",),
     "_replicated.codec.json_type": ("Json",),
@@ -295,6 +297,7 @@ __all__ = [
     "ApplyError",
     "BackupSaved",
     "BlockingClient",
+    "BlockingLeadership",
     "BlockingRaft",
     "BlockingWatch",
     "CheckProgress",

@@ -1,8 +1,8 @@
 """Generates the blocking methods that only forward to an async method: `make blocking`.
 
 A blocking class opts in with a `MARKER` comment, which names its async class. The rest of the blocking class is then
-generated: one method for each public `async def` that is not written by hand above the comment. Each gets the
-signature and the summary of the async method, and calls it through `self._run`.
+generated: one method for each public `async def` that is neither inherited nor written by hand above the comment. Each
+gets the signature and the summary of the async method, and calls it through `self._run`.
 """
 
 from __future__ import annotations
@@ -18,21 +18,35 @@ PACKAGE = Path(__file__).resolve().parents[1] / "raftify_ffi"
 
 MARKER = re.compile(r"    # ---- generated from `(\w+)` by tools/generate_blocking\.py; do not edit\b")
 
-#: The public members of async classes that deliberately have no blocking version.
+_RAFTIFY_PY = "it exists for raftify-py applications, which are all async"
+
+#: The public members of async classes that deliberately have no blocking version, each with the reason.
 ASYNC_ONLY = {
-    "Shared": {"partition"},
+    "Shared": {"partition": "it cancels the tasks of the keys that move, and a thread cannot be cancelled"},
     "RaftServiceClient": {
-        "connect",
-        # These exist for raftify-py applications, which are all async.
-        "build",
-        "leave_joint",
-        "prepare_change_config",
-        "prepare_conf_change",
-        "prepare_message",
-        "prepare_propose",
-        "prepare_send_message",
-        "send_message",
-        "set_peers",
+        "connect": "`connect_blocking` creates the client",
+        "build": _RAFTIFY_PY,
+        "leave_joint": _RAFTIFY_PY,
+        "prepare_change_config": _RAFTIFY_PY,
+        "prepare_conf_change": _RAFTIFY_PY,
+        "prepare_message": _RAFTIFY_PY,
+        "prepare_propose": _RAFTIFY_PY,
+        "prepare_send_message": _RAFTIFY_PY,
+        "send_message": _RAFTIFY_PY,
+        "set_peers": _RAFTIFY_PY,
+    },
+    "Raft": {
+        "build": "`Raft.build_blocking` creates the node",
+        "build_blocking": "it creates the blocking node",
+        "join_cluster": "it creates an async node; `request_id`, `Raft.build_blocking` and `join` do the same",
+        "run": "a blocking node is already running",
+        "serve_forever": "on a running node, it is `wait`",
+        "store": "another thread would see half of a command; `read` and `stale_read` run on the node's thread",
+        "bootstrap": _RAFTIFY_PY,
+        "get_raft_node": _RAFTIFY_PY,
+        "member_bootstrap_ready": _RAFTIFY_PY,
+        "prepare_join": _RAFTIFY_PY,
+        "prepare_member_bootstrap_ready": _RAFTIFY_PY,
     },
 }
 
@@ -61,8 +75,16 @@ def _regenerate(path: Path, source: str) -> str:
             by_hand = {
                 node.name for node in blocking.body if isinstance(node, ast.FunctionDef) and node.lineno < number
             }
-            lines[number : blocking.end_lineno] = _methods(_find_class(path, marker[1]), by_hand)
+            lines[number : blocking.end_lineno] = _methods(
+                _find_class(path, marker[1]), by_hand | _inherited(path, blocking)
+            )
     return "".join(lines)
+
+
+def _inherited(path: Path, blocking: ast.ClassDef) -> set[str]:
+    """Returns the methods of the direct bases that are not generic."""
+    bases = [_find_class(path, base.id) for base in blocking.bases if isinstance(base, ast.Name)]
+    return {node.name for base in bases for node in base.body if isinstance(node, ast.FunctionDef)}
 
 
 def _find_class(path: Path, name: str) -> ast.ClassDef:
@@ -76,7 +98,7 @@ def _find_class(path: Path, name: str) -> ast.ClassDef:
 
 
 def _methods(owner: ast.ClassDef, by_hand: set[str]) -> Iterator[str]:
-    skipped = by_hand | ASYNC_ONLY.get(owner.name, set())
+    skipped = by_hand | set(ASYNC_ONLY.get(owner.name, ()))
     for node in owner.body:
         if isinstance(node, ast.AsyncFunctionDef) and not node.name.startswith("_") and node.name not in skipped:
             yield _method(owner.name, node)

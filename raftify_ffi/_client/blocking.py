@@ -242,16 +242,19 @@ class BlockingClient:
 class BlockingWithin:
     """Makes calls with a deadline: `client.within(2.0).call(…)`."""
 
-    __slots__ = ("_path", "_run", "_timeout")
+    __slots__ = ("_path", "_run", "_session", "_timeout")
 
-    def __init__(self, run: Run, timeout: Timeout, path: Path | None) -> None:
+    def __init__(self, run: Run, timeout: Timeout, path: Path | None, session: bool = True) -> None:
         self._run = run
         self._timeout = timeout
+        self._session = session
         self._path = path
 
     def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         timeout, path = self._timeout, self._path
-        return self._run("call()", lambda client: caller_of(client).call(method, args, kwargs, timeout, path))
+        return self._run(
+            "call()", lambda client: caller_of(client).call(method, args, kwargs, timeout, path, self._session)
+        )
 
 
 class BlockingAt:

@@ -31,7 +31,14 @@ class ClientThreads(ProcessThreads[RaftServiceClient]):
         self._allow_in_event_loop = allow_in_event_loop
         self.is_closed = False
 
-    def run(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]], *, must_finish: bool = False) -> T:
+    def run(
+        self,
+        what: str,
+        work: Callable[[RaftServiceClient], Awaitable[T]],
+        *,
+        must_finish: bool = False,
+        limit: float | None = None,
+    ) -> T:
         """Runs `work` on the client's event loop, like `LoopThread.call`. `what` names the call in messages."""
         refuse_inside_store(what)
         # A notebook's cell blocks the event loop anyway.
@@ -43,7 +50,7 @@ class ClientThreads(ProcessThreads[RaftServiceClient]):
         thread = self.here()
         if thread.is_current():
             raise InvalidArgument(f"{what} would deadlock on the client's own thread; call it from another thread")
-        return thread.call(work, must_finish=must_finish)
+        return thread.call(work, must_finish=must_finish, limit=limit)
 
     def close(self) -> None:
         """Closes the client, and waits for its thread to exit."""

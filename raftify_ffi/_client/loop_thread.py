@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import math
 import os
 import threading
 import time
@@ -66,12 +67,15 @@ class ThreadCall(Generic[T]):
 
     # ---- on the caller's thread ------------------------------------------------------------------------
 
-    def outcome(self) -> T:
+    def outcome(self, limit: float | None = None) -> T:
         """Waits for the outcome, and returns or raises it. A signal handler, such as the one for Ctrl-C, may raise
         during the wait, and so may gevent for a timeout or a killed greenlet.
         """
-        while not self._end.acquire(timeout=_SIGNAL_CHECK_INTERVAL_S):
-            pass
+        left = math.inf if limit is None else limit
+        while not self._end.acquire(timeout=min(left, _SIGNAL_CHECK_INTERVAL_S)):
+            left -= _SIGNAL_CHECK_INTERVAL_S
+            if left <= 0:
+                raise RaftTimeout(f"the event loop is blocked, and did not answer within {limit:g} s")
         error, self._error = self._error, None
         if error is None:
             return self._result
@@ -146,6 +150,8 @@ class LoopThread(Generic[C]):
 
     def __init__(self, subject: C, name: str = "raftify-client") -> None:
         self.subject = subject
+        #: Awaited after `end`.
+        self.close_subject: Callable[[], Awaitable[None]] = subject.close
         #: How many seconds process exit waits for the object to close.
         self.exit_timeout = EXIT_TIMEOUT_S
         self._name = name
@@ -161,9 +167,11 @@ class LoopThread(Generic[C]):
 
     # ---- on the callers' threads -----------------------------------------------------------------------
 
-    def call(self, work: Callable[[C], Awaitable[T]], *, must_finish: bool = False) -> T:
+    def call(self, work: Callable[[C], Awaitable[T]], *, must_finish: bool = False, limit: float | None = None) -> T:
         """Runs `work` with the object on the event loop, and returns its result or raises its error. If the caller is
         interrupted, the work is cancelled, or with `must_finish` continues in the background.
+
+        After `limit` seconds, this raises `RaftTimeout` even if the event loop is blocked.
         """
         loop = self._loop or self.started_loop()
         call: ThreadCall[T] = ThreadCall()
@@ -173,7 +181,7 @@ class LoopThread(Generic[C]):
                 call.leave_waiting()
             elif not (self._takes_calls and tell(loop, self._begin, loop, call, work)):
                 raise closed(False)
-            return call.outcome()
+            return call.outcome(limit)
         except RaftTimeout as error:
             _explain_blocked_node(error)
             raise
@@ -225,6 +233,11 @@ class LoopThread(Generic[C]):
         for call in list(self._calls):
             call.leave_waiting()
 
+    def block_daemon_at_exit(self) -> None:
+        """Blocks like a call after `leave_daemons`, for a caller that would otherwise raise an error of its own."""
+        if self._program_ends and threading.current_thread().daemon:
+            held_lock().acquire()
+
     def end_with_program(self) -> None:
         """Starts the shutdown at process exit."""
         self.leave_daemons()
@@ -254,7 +267,7 @@ class LoopThread(Generic[C]):
 
     async def _serve(self) -> None:
         await self._end_was_asked.wait()
-        await self.subject.close()
+        await self.close_subject()
         self._takes_calls = False
         # Closing has ended whatever the calls were waiting for, so their tasks need only a few loop iterations.
         if tasks := asyncio.all_tasks() - {asyncio.current_task()}:

@@ -3,31 +3,44 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar, cast
+from typing import Any, Final, Generic, NoReturn, Protocol, TypeVar, cast
 
 from .._bridge.registry import reap_closed_loops
 from .._calls.caller import caller_of
-from .._client.blocking import BlockingClient
+from .._client.blocking import BlockingClient, BlockingWithin
+from .._client.blocking_watch import BlockingWatch
 from .._client.client import RaftServiceClient, client_for
 from .._client.client_threads import ClientThreads
-from .._errors import Closed, Forked, RaftError
+from .._errors import Closed, Forked, LeadershipLost, RaftError, RaftTimeout
 from .._ffi.durations import Duration
-from .._ffi.timeouts import DEFAULT, Timeout
-from .._model.config import DEFAULT_DRAIN_TIMEOUT_S
+from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
+from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
+from .._model.events import Event, EventStream
+from .._model.native_config import checked
 from .._model.status import Status
+from .._model.ticket import ClusterJoinTicket
+from .._model.tls import TlsConfig
 from .._replicated.context import RUNNING
-
-if TYPE_CHECKING:
-    from .raft import Raft
+from .blocking_leadership import BlockingLeadership
+from .join import split_addresses
+from .raft import Raft
 
 S = TypeVar("S")
 T = TypeVar("T")
 
 #: The calls of a client that `Raft` lacks. They go to the node's own address.
 _CLIENT_CALLS: Final = frozenset(("change_config()", "debug_node()", "get_peers()", "reserve_id()"))
+#: How much longer than its timeout `readyz` waits for the node's thread.
+_PROBE_SLACK_S: Final = 0.5
+
+
+class _RunOnNode(Protocol):
+    """Runs one call on the node's thread. `what` names the call in messages."""
+
+    def __call__(self, what: str, work: Callable[[Raft[Any]], Awaitable[T]], *, limit: float | None = None) -> T: ...
 
 
 class _NodeThread(ClientThreads):
@@ -53,7 +66,14 @@ class _NodeThread(ClientThreads):
             self.is_closed = True
             self._thread.end()
 
-    def run(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]], *, must_finish: bool = False) -> T:
+    def run(
+        self,
+        what: str,
+        work: Callable[[RaftServiceClient], Awaitable[T]],
+        *,
+        must_finish: bool = False,
+        limit: float | None = None,
+    ) -> T:
         if not self._thread.belongs_here():
             raise Forked("this node belongs to the parent process; in the child, use connect_blocking(raft.addr)")
         if self._is_inside_node():
@@ -61,9 +81,13 @@ class _NodeThread(ClientThreads):
                 f"{what} would deadlock inside a command, query or callback; call it after that has returned"
             )
         if self.is_closed:
+            self._thread.block_daemon_at_exit()
             raise Closed(f"node {self._raft.node_id} is closed", committed=False)
         return super().run(
-            what, partial(self._as_client, work) if what in _CLIENT_CALLS else work, must_finish=must_finish
+            what,
+            partial(self._as_client, work) if what in _CLIENT_CALLS else work,
+            must_finish=must_finish,
+            limit=limit,
         )
 
     async def _as_client(self, work: Callable[[RaftServiceClient], Awaitable[T]], _: object) -> T:
@@ -80,17 +104,39 @@ class _NodeThread(ClientThreads):
         reap_closed_loops()  # `SystemExit` in a command ends the thread without closing the node
 
 
+class _Events(BlockingWatch[Event]):
+    """Unlike the results of a query, events end when the node is closed."""
+
+    def __init__(self, run: _RunOnNode, stream: EventStream, timeout: float | None) -> None:
+        super().__init__(run, lambda _: stream)
+        self._timeout = timeout
+
+    def __next__(self) -> Event:
+        try:
+            return self.next(self._timeout)
+        except Closed:
+            raise StopIteration from None
+
+    def next(self, timeout: Duration | None = None) -> Event:
+        try:
+            return super().next(timeout)
+        except StopAsyncIteration:
+            raise Closed("the node has stopped, so it has no more events") from None
+
+
 class BlockingRaft(BlockingClient, Generic[S]):
     """A node that runs on its own thread. Start one with `Raft.build_blocking`.
 
-    It has the calls of `BlockingClient`, and is thread-safe. It runs until the end of its `with` block, until `close()`,
-    or until the interpreter exits. Ctrl-C interrupts a call, and leaves its outcome unknown.
+    It has the calls of `Raft` and `BlockingClient`, and is thread-safe. It runs until the end of its `with` block, until
+    `close()`, or until the interpreter exits. Ctrl-C interrupts a call, and leaves its outcome unknown.
     """
+
+    _run: _RunOnNode  # type: ignore[assignment]  # the inherited methods call the node like a client
 
     def __init__(self, raft: Raft[S]) -> None:
         self._raft = raft
         self._threads = thread = _NodeThread(raft)
-        self._run = thread.run
+        self._run = cast("_RunOnNode", thread.run)
         try:
             self._run("build_blocking()", lambda _: thread.start())
         except BaseException:
@@ -100,9 +146,30 @@ class BlockingRaft(BlockingClient, Generic[S]):
     def __enter__(self) -> BlockingRaft[S]:
         return self
 
-    def close(self) -> None:
+    def close(self, *, timeout: Timeout = DEFAULT) -> None:
         """Stops the node and releases its directory, like `Raft.close`."""
+        milliseconds(timeout)  # reject an invalid timeout on the caller's thread
+        if (thread := self._threads.existing()) is not None:
+            thread.close_subject = partial(self._raft.close, timeout=timeout)
         self._threads.close()
+
+    def wait(self, *, timeout: Duration | None = None) -> None:
+        """Waits until the node stops, like `Raft.wait`."""
+        with suppress(Closed):
+            self._run("wait()", lambda raft: raft.wait(timeout=timeout))
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a node cannot be pickled; pass connect_blocking(raft.addr) to the other process instead")
+
+    def __repr__(self) -> str:
+        return repr(self._raft).replace("Raft", "BlockingRaft", 1)
+
+    # ---- these answer even while the node's thread is blocked --------------------------------------------------------
+
+    @property
+    def node_id(self) -> int:
+        """The id of this node in its cluster."""
+        return self._raft.node_id
 
     @property
     def addr(self) -> str:
@@ -110,29 +177,141 @@ class BlockingRaft(BlockingClient, Generic[S]):
         return self._raft.addr
 
     @property
+    def config(self) -> Config:
+        """The settings of the node."""
+        return self._raft.config
+
+    @property
     def status(self) -> Status:  # type: ignore[override]  # a node needs no request for it
         """This node's current view of itself and the cluster, like `Raft.status`."""
         return self._raft.status
 
+    def is_finished(self) -> bool:
+        """Returns whether the node has stopped, for any reason."""
+        return self._raft.is_finished()
+
+    def metrics(self) -> str:
+        """Returns the node's metrics in the Prometheus text format, for a `/metrics` endpoint."""
+        return self._raft.metrics()
+
+    def healthz(self) -> tuple[int, str]:
+        """Returns the HTTP status and body for a liveness probe, like `Raft.healthz`."""
+        return self._raft.healthz()
+
+    def readyz(self, *, timeout: Duration = 1.0) -> tuple[int, str]:
+        """Returns the HTTP status and body for a readiness probe, like `Raft.readyz`.
+
+        If the store blocks the node's thread, this returns 503 half a second after `timeout`.
+        """
+        limit = seconds(timeout, None)
+        if limit is not None:
+            limit += _PROBE_SLACK_S
+        try:
+            return self._run("readyz()", lambda raft: raft.readyz(timeout=timeout), limit=limit)
+        except RaftTimeout:
+            return 503, f"the event loop of node {self.node_id} is blocked; look for a slow command or read"
+        except Closed:
+            return 503, f"node {self.node_id} is closed"
+
+    # ---- calls -------------------------------------------------------------------------------------------------------
+
+    def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> BlockingWithin:
+        """Sets the deadline for a call, like `Raft.within`."""
+        milliseconds(timeout)
+        return BlockingWithin(self._threads.run, timeout, None, checked("session", "flag", session))
+
     def read(self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> T:
         """Returns `fn(store)` as a linearizable read. `fn` runs on the node's thread, so return a copy."""
-        return self._run("read()", lambda _: self._raft.read(fn, timeout=timeout))
+        return self._run("read()", lambda raft: raft.read(fn, timeout=timeout))
+
+    def stale_read(self, fn: Callable[[S], T]) -> T:
+        """Returns `fn(store)` without contacting the cluster. `fn` runs on the node's thread, so return a copy."""
+        return self._run_function("stale_read()", lambda: self._raft.stale_read(fn))
+
+    def reconfigure(self, config: Config) -> None:
+        """Changes the settings of the running node, like `Raft.reconfigure`."""
+        self._run_function("reconfigure()", lambda: self._raft.reconfigure(config))
+
+    def events(self, *, timeout: Duration | None = None) -> BlockingWatch[Event]:
+        """Returns an iterator over this node's events, like `Raft.events`. It ends when you close it or the node."""
+        return _Events(self._run, self._run_function("events()", self._raft.events), seconds(timeout, None))
+
+    def _run_function(self, what: str, function: Callable[[], T]) -> T:
+        async def work(_: object) -> T:
+            return function()
+
+        return self._run(what, work)
+
+    @contextmanager
+    def leadership(self, *, timeout: Duration | None = None) -> Iterator[BlockingLeadership]:
+        """Returns a context manager that waits up to `timeout` for this node to become the leader.
+
+        If the node has lost leadership, the end of the block raises `LeadershipLost`.
+
+        Example:
+            ```python
+            with raft.leadership() as leadership:
+                while not leadership.wait_lost(60):
+                    send_report(fencing_token=leadership.term)
+            ```
+        """
+
+        async def become_leader(raft: Raft[S]) -> int:
+            async with raft.leadership(timeout=timeout) as term:
+                return term
+
+        leadership = BlockingLeadership(self._run("leadership()", become_leader), lambda: self.status)
+        yield leadership
+        if leadership.lost:
+            self._threads.here().block_daemon_at_exit()
+            raise LeadershipLost(
+                f"node {self.node_id} is no longer the leader of term {leadership.term}; call leadership() again to "
+                "wait for its next term"
+            )
+
+    @staticmethod
+    def request_id(
+        *addrs: str,
+        raft_addr: str | None = None,
+        peer_addr: str | None = None,
+        timeout: Timeout = DEFAULT,
+        tls: TlsConfig | None = None,
+    ) -> ClusterJoinTicket:
+        """Reserves an id in a running cluster, and returns the ticket for `join`, like `Raft.request_id`."""
+        named = [addr for addr in (raft_addr, peer_addr) if addr is not None]
+        own_addr, peers = split_addresses([*addrs, *named])
+        with BlockingClient(*peers, tls=tls) as client:
+            return client.reserve_id(own_addr, timeout=timeout)
+
+    # ---- generated from `Raft` by tools/generate_blocking.py; do not edit --------------------------------------------
 
     def wait_for(
         self, *, leader: bool = False, applied: int | None = None, timeout: Timeout = DEFAULT, ready: bool = False
     ) -> Status:
-        """Waits until all the given conditions hold, like `Raft.wait_for`."""
+        """Waits until all the given conditions hold at the same time, and returns the node's status.
+
+        See `Raft.wait_for` for details.
+        """
         return self._run(
-            "wait_for()", lambda _: self._raft.wait_for(leader=leader, applied=applied, timeout=timeout, ready=ready)
+            "wait_for()", lambda raft: raft.wait_for(leader=leader, applied=applied, timeout=timeout, ready=ready)
         )
 
-    def wait(self, *, timeout: Duration | None = None) -> None:
-        """Waits until the node stops, like `Raft.wait`."""
-        with suppress(Closed):
-            self._run("wait()", lambda _: self._raft.wait(timeout=timeout))
+    def step_down(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Gives up leadership without naming a successor. The members then elect a leader."""
+        self._run("step_down()", lambda raft: raft.step_down(timeout=timeout))
 
-    def __reduce__(self) -> NoReturn:
-        raise TypeError("a node cannot be pickled; pass connect_blocking(raft.addr) to the other process instead")
+    def join(
+        self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None = None, *, timeout: Timeout = DEFAULT
+    ) -> None:
+        """Adds this node to the cluster that issued the ticket.
 
-    def __repr__(self) -> str:
-        return repr(self._raft).replace("Raft", "BlockingRaft", 1)
+        See `Raft.join` for details.
+        """
+        self._run("join()", lambda raft: raft.join(ticket, timeout=timeout))
+
+    def leave(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Permanently removes this node from its cluster. Its id cannot be reused.
+
+        See `Raft.leave` for details.
+        """
+        self._run("leave()", lambda raft: raft.leave(timeout=timeout))

@@ -28,11 +28,18 @@ S = TypeVar("S")
 _HANDSHAKE_TIMEOUT_S: Final = 2.0
 
 
-async def request_id(addrs: Sequence[str], timeout: Timeout, tls: TlsConfig | None) -> ClusterJoinTicket:
+def split_addresses(addrs: Sequence[str]) -> tuple[str, Sequence[str]]:
+    """Splits the arguments of `request_id` into the new node's address, which may be empty, and those of its peers."""
     if not addrs:
         raise InvalidArgument("request_id takes (peer_addr) or (raft_addr, peer_addr, …)")
-    raft_addr = checked_address(addrs[0], "raft_addr") if len(addrs) > 1 else ""
-    async with RaftServiceClient.connect(*addrs[1:] or addrs, tls=tls) as client:
+    if len(addrs) == 1:
+        return "", addrs
+    return checked_address(addrs[0], "raft_addr"), addrs[1:]
+
+
+async def request_id(addrs: Sequence[str], timeout: Timeout, tls: TlsConfig | None) -> ClusterJoinTicket:
+    raft_addr, peers = split_addresses(addrs)
+    async with RaftServiceClient.connect(*peers, tls=tls) as client:
         return await client.reserve_id(raft_addr, timeout=timeout)
 
 

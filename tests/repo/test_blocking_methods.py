@@ -7,19 +7,23 @@ from pathlib import Path
 import pytest
 from locations import ROOT
 
-from raftify_ffi import BlockingClient, RaftServiceClient, kit
+from raftify_ffi import BlockingClient, BlockingRaft, Raft, RaftServiceClient, kit
 
 GENERATOR = runpy.run_path(str(ROOT / "tools" / "generate_blocking.py"))
 stale_files = GENERATOR["stale_files"]
 
-PAIRS = [(BlockingClient, RaftServiceClient)] + [
+PAIRS = [(BlockingClient, RaftServiceClient), (BlockingRaft, Raft)] + [
     (getattr(kit, name), getattr(kit, name.removeprefix("Blocking")))
     for name in kit.__all__
     if name.startswith("Blocking")
 ]
 
-#: The async client can omit the first argument of these, after one of raftify-py's `prepare_…` methods.
-OTHER_DEFAULTS = {"BlockingClient.propose", "BlockingClient.change_config"}
+#: The blocking methods that require their first argument, each with the reason.
+OTHER_DEFAULTS = {
+    "BlockingClient.propose": "there is no `prepare_propose`",
+    "BlockingClient.change_config": "there is no `prepare_change_config`",
+    "BlockingRaft.read": "only a function can read the store on the node's thread",
+}
 
 
 def public_names(cls: type) -> set[str]:
@@ -34,7 +38,7 @@ def test_the_generated_methods_are_up_to_date() -> None:
 @pytest.mark.parametrize(("blocking", "asynchronous"), PAIRS, ids=lambda cls: cls.__name__)
 def test_every_async_method_has_a_blocking_one_with_the_same_parameters(blocking: type, asynchronous: type) -> None:
     missing = public_names(asynchronous) - public_names(blocking)
-    assert missing == GENERATOR["ASYNC_ONLY"].get(asynchronous.__name__, set()), (
+    assert missing == set(GENERATOR["ASYNC_ONLY"].get(asynchronous.__name__, ())), (
         f"run `make blocking`, add the method to {blocking.__name__} by hand, or list it in the generator's ASYNC_ONLY"
     )
     for name in public_names(asynchronous) - missing:
@@ -49,6 +53,10 @@ def test_every_async_method_has_a_blocking_one_with_the_same_parameters(blocking
                 for method in methods
             )
             assert actual == expected, f"{blocking.__name__}.{name} has other parameters than its async version"
+
+
+def test_a_blocking_node_adds_only_the_calls_that_it_inherits_from_the_client() -> None:
+    assert public_names(BlockingRaft) - public_names(Raft) == {"change_config", "debug_node", "get_peers", "reserve_id"}
 
 
 MODULE = '''

@@ -3,20 +3,26 @@
 import json
 import pickle
 import random
+import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from harness import free_addrs, quick_config
 from polling import TIMEOUT
 
 from raftify_ffi import (
+    BlockingRaft,
     Closed,
     DirectoryInUse,
     InvalidArgument,
+    LeadershipLost,
+    PresentState,
     Raft,
+    RaftTimeout,
     Replicated,
     Role,
+    RoleChanged,
     command,
     kit,
     query,
@@ -121,3 +127,96 @@ def test_three_nodes_agree_with_a_counter_across_restarts(tmp_path, seed):
                 nodes[node_id] = started(node_id)
             nodes[node_id].wait_for(ready=True)
             assert nodes[node_id].call(Total.get) == expected
+
+
+@contextmanager
+def blocked(raft):
+    """Keeps the node's thread busy."""
+    has_begun = threading.Event()
+    may_end = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(raft.stale_read, lambda _: has_begun.set() or may_end.wait())
+        try:
+            assert has_begun.wait(TIMEOUT)
+            yield
+        finally:
+            may_end.set()
+
+
+def test_probes_and_metrics_answer_while_its_thread_is_blocked_and_after_it_has_stopped(tmp_path):
+    with start(tmp_path) as raft:
+        assert raft.readyz(timeout=TIMEOUT) == (200, "ok")
+        with raft.leadership() as leadership, blocked(raft):
+            status, text = raft.readyz(timeout=0)
+            assert status == 503 and "is blocked" in text
+            assert raft.healthz() == (200, "ok")
+            assert "raftify_is_leader" in raft.metrics()
+            assert not leadership.wait_lost("10ms")
+        assert raft.readyz(timeout=TIMEOUT) == (200, "ok")
+    assert raft.is_finished() and raft.readyz()[0] == raft.healthz()[0] == 503
+
+
+def test_it_reads_locally_and_changes_its_settings(tmp_path):
+    with start(tmp_path) as raft:
+        assert raft.within(session=False).call(Total.add, 3) == raft.stale_read(lambda total: total.value) == 3
+        raft.reconfigure(quick_config(tmp_path, snapshot_entries=77))
+        assert raft.config.snapshot_entries == 77
+
+
+def test_leadership_stays_lost_when_the_node_wins_a_later_term(tmp_path):
+    with start(tmp_path) as raft, ExitStack() as block:
+        first = block.enter_context(raft.leadership())
+        assert first.term == raft.status.term and not first.lost
+        raft.step_down()
+        assert first.wait_lost(TIMEOUT)
+        with raft.leadership() as second:
+            assert second.term > first.term and first.lost
+        with pytest.raises(LeadershipLost):
+            block.close()
+
+
+def test_closing_the_node_ends_its_leadership_and_its_events(tmp_path):
+    with ThreadPoolExecutor(2) as pool, start(tmp_path) as raft:
+        with raft.leadership() as leadership:
+            waiting = pool.submit(leadership.wait_lost)
+        events = raft.events()
+        assert isinstance(next(events), PresentState)
+        reading = pool.submit(list, events)
+        raft.close()
+        assert waiting.result(TIMEOUT) and reading.exception(TIMEOUT) is None
+        with pytest.raises(Closed), raft.leadership():
+            pass
+
+
+def test_events_resume_after_a_timeout(tmp_path):
+    with start(tmp_path) as raft:
+        term = raft.wait_for(ready=True).term
+        with raft.events(timeout=0.01) as events:
+            with pytest.raises(RaftTimeout):
+                list(events)
+            raft.step_down()
+            later = iter(lambda: events.next(TIMEOUT), None)
+            assert any(isinstance(event, RoleChanged) and event.term > term for event in later)
+
+
+def test_it_joins_a_cluster_and_leaves_it(tmp_path):
+    (addr,) = free_addrs(1)
+    with start(tmp_path) as first:
+        first.call(Total.add, 5)
+        ticket = BlockingRaft.request_id(addr, first.addr, timeout=TIMEOUT)
+        with Raft.build_blocking(ticket.reserved_id, addr, Total(), quick_config(tmp_path)) as second:
+            with pytest.raises(RaftTimeout), second.leadership(timeout=0.01):
+                pass
+            second.join(ticket)
+            assert (second.node_id, second.call(Total.get)) == (2, 5)
+            second.leave()
+        assert first.call(Total.add, 1) == 6
+
+
+def test_closing_with_a_timeout_of_zero_skips_the_final_snapshot(tmp_path):
+    with Raft.build_blocking(1, "127.0.0.1:0", Total(), quick_config(tmp_path, shutdown_snapshot_timeout=60)) as raft:
+        raft.call(Total.add, 1)
+        with pytest.raises(InvalidArgument):
+            raft.close(timeout=-1)
+        raft.close(timeout=0)
+    assert raft.is_finished() and not list(tmp_path.glob("node-1/snapshots/*.snapshot"))

@@ -10,12 +10,12 @@ from doc_examples import blocks_of, workspace_in
 from polling import TIMEOUT
 
 GUIDE = {block.directive: block.text for block in blocks_of("guides", "embedding.md")}
-PROGRAMS = ("flags.py", "service.py", "join.py", "app.py", "script.py", "daemon.py")
+PROGRAMS = ("flags.py", "service.py", "join.py", "app.py", "script.py", "daemon.py", "web.py")
 
 
 @pytest.fixture
 def workspace(tmp_path):
-    assert set(GUIDE) == {"serve app.py", "cell", *(f"save {name}" for name in PROGRAMS)}
+    assert set(GUIDE) == {"serve app.py", "serve web.py", "cell", *(f"save {name}" for name in PROGRAMS)}
     made = workspace_in(tmp_path)
     for name in PROGRAMS:
         (tmp_path / name).write_text(made.adapt(GUIDE[f"save {name}"].replace("=Config(", "= Config(")))

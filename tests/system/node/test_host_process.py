@@ -89,3 +89,24 @@ atexit.register(journal.close)
 """
     done = run_program(tmp_path, program)
     assert done.stdout.startswith("MachineFailed") and "close the node before" in done.stdout, done.stderr
+
+
+def test_daemon_threads_that_lead_and_read_events_end_silently_with_the_program(tmp_path):
+    threads = """
+leading = threading.Event()
+def lead():
+    with raft.leadership() as leadership:
+        leading.set()
+        leadership.wait_lost()
+def call_after_stop():
+    raft._threads.here().join()
+    raft.call(Accounts.total)
+for work in (lead, call_after_stop, lambda: list(raft.events())):
+    threading.Thread(target=work, daemon=True).start()
+leading.wait()
+import atexit
+atexit._run_exitfuncs()
+time.sleep(0.3)  # like a slow exit handler that runs after the package's
+"""
+    done = run_program(tmp_path, START + threads)
+    assert (done.returncode, done.stderr) == (0, "")
