@@ -16,12 +16,12 @@ use crate::address;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Request;
 use crate::sys::locks::lock;
-use crate::transport::connect::connect;
-use crate::transport::host_names::HostNames;
+use crate::transport::connection::connect::connect;
+use crate::transport::connection::host_names::HostNames;
+use crate::transport::connection::sanitized_channel::SanitizedChannel;
 use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::rpc::log_stream::LogStream;
-use crate::transport::sanitized_channel::SanitizedChannel;
 use crate::transport::tls::Tls;
 
 fn needs_machine(request: &Request) -> bool {

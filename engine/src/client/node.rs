@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
-use crate::transport::connect::{connect, DialTimeouts};
-use crate::transport::host_names::HostNames;
+use crate::transport::connection::connect::{connect, DialTimeouts};
+use crate::transport::connection::host_names::HostNames;
 use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::tls::{DialConfig, Tls};

@@ -11,20 +11,21 @@ use prost::Message;
 use rcgen::{DnType, SanType};
 use tokio::sync::mpsc;
 
-use super::config::{BACKUP, LOG, PEER, SNAPSHOT};
-use super::connect::{connect, DialTimeouts};
-use super::host_names::HostNames;
+use super::connection::connect::{connect, DialTimeouts};
+use super::connection::host_names::HostNames;
+use super::connection::sanitized_channel::SanitizedChannel;
+use super::protocol::codec::{error_from_wire, tests::any_request};
+use super::protocol::envelope::Envelope;
 use super::rpc::backup::{BackupAsk, BackupPart, BackupPartBody};
 use super::rpc::client::{ask, Sent};
 use super::rpc::client_connection::ClientConnection;
-use super::rpc::codec::{error_from_wire, tests::any_request};
 use super::rpc::home_cluster::ClientLink;
 use super::rpc::raftify_py::{Bare, METHODS};
-use super::sanitized_channel::SanitizedChannel;
+use super::state::config::{BACKUP, LOG, PEER, SNAPSHOT};
 use super::tests::{run, settings, Host};
 use super::tls::test_ca::{write, Ca};
 use super::tls::Tls;
-use super::{envelope::Envelope, Incoming, TlsFiles, TransportConfig, Unreachable};
+use super::{Incoming, TlsFiles, TransportConfig, Unreachable};
 use crate::error::{Committed, Error, ErrorCode};
 use crate::request::Request;
 

@@ -8,10 +8,10 @@ use prost::Message;
 use prost_raft::Message as _;
 use raft::eraftpb;
 
-use super::envelope;
-use super::peer::limits;
-use super::rpc::calls_codec::{self, ClientMessage};
-use super::rpc::codec;
+use super::protocol::calls_codec::{self, ClientMessage};
+use super::protocol::codec;
+use super::protocol::envelope;
+use super::protocol::limits;
 use crate::core::types::raft_message::decode_message;
 use crate::core::IncomingMessage;
 use crate::fuzzing::{bounded, PER_BYTE, ROOM};

@@ -19,49 +19,37 @@
 //! Threads: all tasks run one at a time on one runtime, and [`Transport`] must be used on that runtime. Snapshot
 //! files are read and written only on blocking threads.
 //!
-//! These modules limit incoming traffic, from the outermost layer inwards. Most of the sizes are in `config`.
+//! These modules limit incoming traffic, from the outermost layer inwards. Most of the sizes are in `state::config`.
 //!
-//! - `connection_limiter`: the number of connections.
-//! - `access`: the requests that a certificate's role allows.
-//! - `rpc::limited_body`: the size of a client's call, and the bytes that a peer sends before its handshake is
+//! - `state::connection_limiter`: the number of connections.
+//! - `state::access`: the requests that a certificate's role allows.
+//! - `protocol::limited_body`: the size of a client's call, and the bytes that a peer sends before its handshake is
 //!   accepted.
 //! - [`crate::budget`]: the total size of the calls and frames that the node holds.
 //! - `rpc::calls_service`: the calls on a client's stream.
-//! - `rpc::encoded_answer` and `rpc::answer_stream`: the replies that a client has not read.
-//! - `service`: the number of streams, and the bytes of a peer's frames that the driver holds.
-//! - `message_stream`: the size of a peer's message.
-//! - `peer::limits`: the memory that a peer's message uses once decoded.
+//! - `protocol::encoded_answer` and `types::answer_stream`: the replies that a client has not read.
+//! - `server::service`: the number of streams, and the bytes of a peer's frames that the driver holds.
+//! - `protocol::message_stream`: the size of a peer's message.
+//! - `protocol::limits`: the memory that a peer's message uses once decoded.
 
-mod access;
 #[cfg(test)]
 mod access_tests;
-mod bind;
-mod config;
-pub(crate) mod connect;
-mod connection_limiter;
-mod dial_any;
-mod envelope;
+pub(crate) mod connection;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
-mod guard;
-pub(crate) mod host_names;
-mod incoming;
-mod listen;
-mod message_stream;
-pub mod peer;
+pub(crate) mod peer;
+mod protocol;
 #[cfg(test)]
 mod refusal_tests;
-mod rejection_log;
-pub mod rpc;
-pub(crate) mod sanitized_channel;
-mod service;
-mod socket;
+pub(crate) mod rpc;
+mod server;
+mod state;
 #[cfg(test)]
 mod stream_tests;
-mod tcp;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod tls;
+pub(crate) mod types;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -75,21 +63,22 @@ use crate::cluster::NodeId;
 use crate::error::Result;
 use crate::sys::locks::lock;
 use crate::wire::{Hello, SnapshotHeader};
-pub use config::{Lane, TransportConfig};
-pub use incoming::{ChunkRequest, Confirmed, Incoming, Permit};
-pub use rpc::answer_slot::AnswerSlot;
+pub use state::config::{Lane, TransportConfig};
+pub use types::answer_slot::AnswerSlot;
+pub use types::incoming::{ChunkRequest, Confirmed, Incoming, Permit};
 
 pub use crate::config::TlsFiles;
 pub use crate::core::types::raft_message::{decode_message, encode_entries, Encoded};
-use bind::Bound;
-pub use connect::Unreachable;
+pub use connection::connect::Unreachable;
 use peer::dial::{self, Local, Slot, Target};
-pub use peer::outgoing::{Outgoing, OutgoingKind};
 use peer::snapshot;
 pub use peer::snapshot::{IntakeFile, SnapshotIntake, SnapshotSource, CHUNK};
-pub use rpc::calls_codec::MembersWire;
-use service::TransportShared;
+pub use protocol::calls_codec::MembersWire;
+use server::bind::{self, Bound};
+use server::listen;
+use server::service::TransportShared;
 pub use tls::files::validate;
+pub use types::outgoing::{Outgoing, OutgoingKind};
 
 struct Peer {
     target: watch::Sender<Target>,

@@ -12,13 +12,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-use super::config::{Lane, TransportConfig, PEER, SNAPSHOT};
-use super::connect::{connect, DialTimeouts};
-use super::host_names::HostNames;
-use super::incoming::Incoming;
+use super::connection::connect::{connect, DialTimeouts};
+use super::connection::host_names::HostNames;
+use super::connection::sanitized_channel::SanitizedChannel;
 use super::rpc::client::{ask, Sent};
-use super::sanitized_channel::SanitizedChannel;
+use super::state::config::{Lane, TransportConfig, PEER, SNAPSHOT};
 use super::tests::{beside, greeting, header, run, sealed, settings, Host, Raw};
+use super::types::incoming::Incoming;
 use crate::error::{Committed, ErrorCode};
 use crate::request::{Reply, Request};
 use crate::wire::{

@@ -14,11 +14,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::Status;
 
-use super::config::{connections_for, CALL, PEER, SNAPSHOT};
-use super::connect::{connect, DialTimeouts};
-use super::envelope::Envelope;
-use super::host_names::HostNames;
+use super::connection::connect::{connect, DialTimeouts};
+use super::connection::host_names::HostNames;
+use super::protocol::envelope::Envelope;
 use super::rpc::client::{ask, Sent};
+use super::state::config::{connections_for, CALL, PEER, SNAPSHOT};
 use super::*;
 use crate::budget::{Budget, Limits};
 use crate::config::Config;
@@ -464,10 +464,7 @@ pub(super) fn greeting() -> Bytes {
 pub(super) async fn stranger(host: &mut Host, method: &'static str, messages: Vec<Bytes>) -> tonic::Code {
     let addr = host.transport.local_addr();
     let talk = async move {
-        let channel =
-            connect::connect(&addr, &HostNames::default(), connect::DialTimeouts::from(&settings(7, "")), None)
-                .await
-                .unwrap();
+        let channel = connect(&addr, &HostNames::default(), DialTimeouts::from(&settings(7, "")), None).await.unwrap();
         let (say, body) = mpsc::channel(16);
         let mut grpc = tonic::client::Grpc::new(channel);
         grpc.ready().await.unwrap();

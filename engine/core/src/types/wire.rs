@@ -159,7 +159,7 @@ pub struct Welcome {
 }
 
 /// A batch on a stream between peers. Its checksum is in the envelope around every message
-/// (`transport::envelope`).
+/// (`transport::protocol::envelope`).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Frame {
     #[prost(message, repeated, tag = "1")]

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::core::{Core, SnapshotFile};
 use crate::snapshots::Destination;
-use crate::transport::rpc::backup_stream::{BackupControl, BackupRequest};
+use crate::transport::types::backup_stream::{BackupControl, BackupRequest};
 
 #[derive(Default)]
 pub(super) struct Backups {

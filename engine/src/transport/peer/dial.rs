@@ -15,18 +15,18 @@ use tonic::body::Body;
 use tonic::{Status, Streaming};
 use tower::Service as _;
 
-use super::limits;
 use super::queue::{LaneBody, LaneQueue};
 use crate::cluster::NodeId;
 use crate::sys::locks::lock;
-use crate::transport::config::{Lane, CONTROL_BYTES, PEER, SMALL};
-use crate::transport::connect::Unreachable;
-use crate::transport::connect::{chain, connect, of_status, DialTimeouts};
-use crate::transport::envelope::{Open, Parts, OVERHEAD};
-use crate::transport::incoming::Incoming;
-use crate::transport::message_stream::MessageWriter;
-use crate::transport::sanitized_channel::SanitizedChannel;
-use crate::transport::service::TransportShared;
+use crate::transport::connection::connect::Unreachable;
+use crate::transport::connection::connect::{chain, connect, of_status, DialTimeouts};
+use crate::transport::connection::sanitized_channel::SanitizedChannel;
+use crate::transport::protocol::envelope::{Open, Parts, OVERHEAD};
+use crate::transport::protocol::limits;
+use crate::transport::protocol::message_stream::MessageWriter;
+use crate::transport::server::service::TransportShared;
+use crate::transport::state::config::{Lane, CONTROL_BYTES, PEER, SMALL};
+use crate::transport::types::incoming::Incoming;
 use crate::wire::{Hello, StreamKind, Verdict, Welcome, PROTOCOL_VERSION};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);

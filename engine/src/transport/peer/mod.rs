@@ -1,7 +1,5 @@
-//! Traffic between nodes: dialling, send queues, message limits and snapshot transfers.
+//! Traffic between nodes: dialling, handshakes, send queues and snapshot transfers.
 
 pub(crate) mod dial;
-pub mod limits;
-pub(super) mod outgoing;
-pub(super) mod queue;
-pub(super) mod snapshot;
+pub(crate) mod queue;
+pub(crate) mod snapshot;

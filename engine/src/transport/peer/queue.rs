@@ -12,9 +12,9 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use tokio_stream::Stream;
 
-use super::limits::MAX_ITEMS;
-use super::outgoing::Outgoing;
-use crate::transport::envelope::Parts;
+use crate::transport::protocol::envelope::Parts;
+use crate::transport::protocol::limits::MAX_ITEMS;
+use crate::transport::types::outgoing::Outgoing;
 
 /// The target frame size in bytes. A frame is larger only if it holds a single larger item.
 const FRAME_TARGET: usize = 4 << 20;

@@ -16,13 +16,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::dial::{self, Local};
-use super::limits;
 use crate::cluster::NodeId;
 use crate::error::{Error, ErrorCode, Result};
-use crate::transport::config::SNAPSHOT;
-use crate::transport::connect::{self, DialTimeouts};
-use crate::transport::incoming::Incoming;
-use crate::transport::service::{Inbound, Registration};
+use crate::transport::connection::connect::{self, DialTimeouts};
+use crate::transport::protocol::limits;
+use crate::transport::server::service::{Inbound, Registration};
+use crate::transport::state::config::SNAPSHOT;
+use crate::transport::types::incoming::Incoming;
 use crate::wire::{
     Hello, SnapshotChunk, SnapshotDown, SnapshotDownBody, SnapshotHeader, SnapshotOpen, SnapshotUp, SnapshotUpBody,
     StreamKind, Welcome,

@@ -25,9 +25,7 @@ use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::{Status, Streaming};
 
-use super::backup_stream::BackupStream;
 use super::client::failure;
-use super::codec::{error_from_wire, error_to_wire, ErrorWire};
 use super::gate::Gate;
 use super::home_cluster::{ClientLink, NodeCluster};
 use crate::checksum;
@@ -35,15 +33,17 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::log::SnapshotMeta;
 use crate::request::{Reply, Request, Timeout};
 use crate::snapshots::BackupFile;
-use crate::transport::access::Action;
-use crate::transport::config::{BACKUP, SMALL};
-use crate::transport::connect::chain;
-use crate::transport::envelope::{Envelope, OVERHEAD};
-use crate::transport::incoming::Incoming;
-use crate::transport::peer::limits;
+use crate::transport::connection::connect::chain;
+use crate::transport::connection::sanitized_channel::SanitizedChannel;
 use crate::transport::peer::snapshot::{blocking, read_chunk, SnapshotSource, CHUNK, SIGN_OF_LIFE};
-use crate::transport::sanitized_channel::SanitizedChannel;
-use crate::transport::service::Inbound;
+use crate::transport::protocol::codec::{error_from_wire, error_to_wire, ErrorWire};
+use crate::transport::protocol::envelope::{Envelope, OVERHEAD};
+use crate::transport::protocol::limits;
+use crate::transport::server::service::Inbound;
+use crate::transport::state::access::Action;
+use crate::transport::state::config::{BACKUP, SMALL};
+use crate::transport::types::backup_stream::BackupStream;
+use crate::transport::types::incoming::Incoming;
 
 /// The maximum number of backups that a node sends concurrently.
 pub const MOST: usize = 4;

@@ -23,18 +23,20 @@ use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::{Status, Streaming};
 
-use super::calls_codec::{decode_answers, decode_members, encode_numbered, encode_withdrawal, MembersWire};
 use super::client::{changes_nothing, failure, understood, Sent};
-use super::codec::MAX_REPLY;
 use super::home_cluster::{ClientLink, NodeCluster};
 use crate::cluster::Uid;
 use crate::error::Result;
 use crate::request::{Reply, Request, Token};
 use crate::sys::locks::lock;
-use crate::transport::config::{CALLS, CALLS_MESSAGE, OPEN_CALLS};
-use crate::transport::connect::Unreachable;
-use crate::transport::envelope::{Envelope, Parts};
-use crate::transport::sanitized_channel::SanitizedChannel;
+use crate::transport::connection::connect::Unreachable;
+use crate::transport::connection::sanitized_channel::SanitizedChannel;
+use crate::transport::protocol::calls_codec::{
+    decode_answers, decode_members, encode_numbered, encode_withdrawal, MembersWire,
+};
+use crate::transport::protocol::codec::MAX_REPLY;
+use crate::transport::protocol::envelope::{Envelope, Parts};
+use crate::transport::state::config::{CALLS, CALLS_MESSAGE, OPEN_CALLS};
 
 /// The overhead of a reply in bytes: its number, the length prefixes and the envelope.
 const AROUND: usize = 64;
@@ -397,7 +399,7 @@ mod tests {
 
     use super::*;
     use crate::error::{Committed, Error, ErrorCode};
-    use crate::transport::rpc::calls_codec::{decode_calls, ClientMessage};
+    use crate::transport::protocol::calls_codec::{decode_calls, ClientMessage};
 
     fn propose() -> Request {
         Request::Propose(vec![7; 100].into())

@@ -1,5 +1,5 @@
 //! The server side of the `Calls` method. It reads a client's calls from one stream and passes them to the driver.
-//! Replies return on the opposite stream ([`super::answer_stream`]).
+//! Replies return on the opposite stream ([`crate::transport::types::answer_stream`]).
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -9,19 +9,19 @@ use bytes::Bytes;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 
-use super::answer_slot::AnswerSlot;
-use super::answer_stream::{AnswerStream, AnswersBody, NotOpened};
-use super::calls_codec::{decode_calls, encode_members, ClientMessage};
 use super::gate::Gate;
-use super::reply_body::{respond, Framing};
 use crate::budget::{CallAccount, PER_CALL};
 use crate::error::{Error, ErrorCode, Result};
 use crate::protobuf_fields::Malformed;
 use crate::request::{Request, Timeout};
-use crate::transport::config::{refuse, CALLS_MESSAGE, OPEN_CALLS};
-use crate::transport::envelope::{Open, OVERHEAD};
-use crate::transport::guard::Accepted;
-use crate::transport::service::{refuse_spare, HttpAnswer, TransportShared};
+use crate::transport::protocol::calls_codec::{decode_calls, encode_members, ClientMessage};
+use crate::transport::protocol::envelope::{Open, OVERHEAD};
+use crate::transport::protocol::reply_body::{respond, Framing};
+use crate::transport::server::guard::Accepted;
+use crate::transport::server::service::{refuse_spare, HttpAnswer, TransportShared};
+use crate::transport::state::config::{refuse, CALLS_MESSAGE, OPEN_CALLS};
+use crate::transport::types::answer_slot::AnswerSlot;
+use crate::transport::types::answer_stream::{AnswerStream, AnswersBody, NotOpened};
 
 /// A node redirects clients to the leader only while its call streams use at most `1 / SENT_ON` of its connection
 /// limit. Further clients share this node's connection to the leader, which could not accept them all directly.

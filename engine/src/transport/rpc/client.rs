@@ -13,13 +13,13 @@ use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::Status;
 
-use super::codec::{decode_answer, encode_call, MAX_REPLY};
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
-use crate::transport::config::{CALL, REFUSED};
-use crate::transport::connect;
-use crate::transport::envelope::{Envelope, OVERHEAD};
-use crate::transport::sanitized_channel::SanitizedChannel;
+use crate::transport::connection::connect;
+use crate::transport::connection::sanitized_channel::SanitizedChannel;
+use crate::transport::protocol::codec::{decode_answer, encode_call, MAX_REPLY};
+use crate::transport::protocol::envelope::{Envelope, OVERHEAD};
+use crate::transport::state::config::{CALL, REFUSED};
 
 /// Whether the request was handed to the connection. Once it was, it may or may not have arrived.
 #[derive(Clone, Default)]

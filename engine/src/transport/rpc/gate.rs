@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::answer_slot::{unanswered, AnswerSlot};
 use crate::budget::Account;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Timeout};
-use crate::transport::access::{Action, Caller};
-use crate::transport::incoming::Incoming;
-use crate::transport::service::TransportShared;
+use crate::transport::server::service::TransportShared;
+use crate::transport::state::access::{Action, Caller};
+use crate::transport::types::answer_slot::{unanswered, AnswerSlot};
+use crate::transport::types::incoming::Incoming;
 
 /// Submits the requests of one caller.
 #[derive(Clone)]

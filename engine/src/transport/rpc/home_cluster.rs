@@ -19,7 +19,7 @@ use super::call_stream::ConnectionEvent;
 use crate::cluster::Uid;
 use crate::error::ErrorCode;
 use crate::sys::locks::lock;
-use crate::transport::connect::Unreachable;
+use crate::transport::connection::connect::Unreachable;
 
 /// Metadata key on all responses to clients: the cluster's incarnation in hexadecimal, or [`NONE_YET`].
 pub(in crate::transport) const CLUSTER: &str = "raftify-cluster";

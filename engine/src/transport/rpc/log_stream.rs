@@ -33,13 +33,13 @@ use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Timeout};
 use crate::sys::locks::lock;
-use crate::transport::access::Action;
-use crate::transport::config::LOG;
-use crate::transport::incoming::{ChunkRequest, Confirmed, Incoming};
-use crate::transport::peer::limits;
+use crate::transport::connection::sanitized_channel::SanitizedChannel;
 use crate::transport::peer::snapshot::CHUNK as PIECE_BYTES;
-use crate::transport::sanitized_channel::SanitizedChannel;
-use crate::transport::service::Inbound;
+use crate::transport::protocol::limits;
+use crate::transport::server::service::Inbound;
+use crate::transport::state::access::Action;
+use crate::transport::state::config::LOG;
+use crate::transport::types::incoming::{ChunkRequest, Confirmed, Incoming};
 
 const MAX_STREAMS: usize = 8;
 /// A stream ends if its client asks for nothing for this long.

@@ -20,7 +20,7 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{MemberChange, Reply, Request, Timeout};
 use crate::status::Status;
-use crate::transport::access::Action;
+use crate::transport::state::access::Action;
 
 /// The path prefix of all methods.
 pub const METHODS: &str = "/raft_service.RaftService/";

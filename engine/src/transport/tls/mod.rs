@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 
-use super::connect::Unreachable;
+use super::connection::connect::Unreachable;
 use crate::address;
 use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};

@@ -15,12 +15,12 @@ use tokio::time::sleep;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::encoded_answer::EncodedAnswer;
 use crate::budget::{Account, CallCharge};
 use crate::error::Result;
 use crate::request::Reply;
 use crate::sys::locks::lock;
-use crate::transport::config::OPEN_CALLS;
+use crate::transport::protocol::encoded_answer::EncodedAnswer;
+use crate::transport::state::config::OPEN_CALLS;
 
 /// The target message size in bytes. A message is larger only if it holds a single larger reply.
 const FILLED: usize = 256 << 10;
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
     use crate::budget::Budget;
     use crate::error::ErrorCode;
-    use crate::transport::rpc::calls_codec::decode_answers;
+    use crate::transport::protocol::calls_codec::decode_answers;
 
     const BUDGET: usize = 100 << 20;
 

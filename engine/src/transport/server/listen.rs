@@ -13,15 +13,15 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Server;
 
-use super::access::Caller;
-use super::connection_limiter::{full, ConnectionLimiter, ConnectionSlot};
 use super::guard::Guard;
 use super::service::{RaftService, TransportShared};
-use super::socket::Socket;
-use super::tcp::Tcp;
-use super::tls::reason::{handshake, Side};
 use crate::sys::descriptors::Inherited;
 use crate::tasks::TaskOutcome;
+use crate::transport::connection::socket::Socket;
+use crate::transport::connection::tcp::Tcp;
+use crate::transport::state::access::Caller;
+use crate::transport::state::connection_limiter::{full, ConnectionLimiter, ConnectionSlot};
+use crate::transport::tls::reason::{handshake, Side};
 
 /// The maximum number of concurrent streams per connection. Each unary `Call` uses one.
 const STREAMS: u32 = 4096;

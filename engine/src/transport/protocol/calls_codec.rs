@@ -11,7 +11,7 @@ use super::codec::{call_to_wire, decode_answer, decode_call, AnswerWire, CallWir
 use crate::error::Result;
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{Reply, Request, Timeout};
-use crate::transport::config::CALLS_MESSAGE;
+use crate::transport::state::config::CALLS_MESSAGE;
 
 /// The first byte of a message that carries the member list.
 const MEMBERS_KEY: u8 = 0x12;
@@ -224,7 +224,7 @@ mod tests {
                     sent.push(ClientMessage::Withdrawn { number });
                 } else {
                     message.extend(encode_numbered(number, &request, Some(timeout)).unwrap());
-                    let bytes = crate::transport::rpc::codec::encode_call(&request, Some(timeout)).len();
+                    let bytes = crate::transport::protocol::codec::encode_call(&request, Some(timeout)).len();
                     sent.push(ClientMessage::Call { number, bytes, call: Ok((request, Timeout::After(timeout))) });
                 }
             }
@@ -236,7 +236,7 @@ mod tests {
             let sent: Vec<(u64, Result<Reply>)> =
                 sent.into_iter().map(|(n, data)| (n, Ok(Reply::Applied { index: n, term: 1, data }))).collect();
             let encode = |(number, answer): &(u64, Result<Reply>)| {
-                NumberedAnswer { number: *number, answer: Some(crate::transport::rpc::codec::answer_to_wire(answer)) }
+                NumberedAnswer { number: *number, answer: Some(crate::transport::protocol::codec::answer_to_wire(answer)) }
             };
             let message = AnswersWire { answers: sent.iter().map(encode).collect(), members: None }.encode_to_vec();
             let sent: Vec<_> = sent.into_iter().map(|(n, answer)| (n, Ok(answer))).collect();

@@ -92,18 +92,18 @@ impl Decoder for Open {
 }
 
 /// Writes the [`OVERHEAD`] bytes that precede a message.
-pub(super) fn put_header(parts: &[Bytes], dst: &mut impl BufMut) {
+pub(in crate::transport) fn put_header(parts: &[Bytes], dst: &mut impl BufMut) {
     dst.put_u8(FORMAT);
     dst.put_u32_le(parts.iter().fold(0, |crc, part| checksum::crc32c_append(crc, part)));
 }
 
-pub(super) fn seal(parts: &[Bytes], dst: &mut impl BufMut) {
+pub(in crate::transport) fn seal(parts: &[Bytes], dst: &mut impl BufMut) {
     put_header(parts, dst);
     parts.iter().for_each(|part| dst.put_slice(part));
 }
 
 /// Verifies and unwraps a message. `src` must hold exactly one.
-pub(super) fn open(src: &mut impl Buf) -> Result<Bytes, Status> {
+pub(in crate::transport) fn open(src: &mut impl Buf) -> Result<Bytes, Status> {
     if src.remaining() < OVERHEAD {
         return Err(Status::invalid_argument("message without format byte and checksum"));
     }

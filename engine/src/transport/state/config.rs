@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use rustix::process::{getrlimit, Resource};
 
-use super::tls::Tls;
 use crate::budget::{Budget, Limits};
 use crate::cluster::NodeId;
 use crate::config::Config;
 use crate::error::ErrorCode;
+use crate::transport::tls::Tls;
 use crate::wire::StreamKind;
 
 /// One of the two streams that carry messages to a peer.
@@ -26,7 +26,7 @@ pub enum Lane {
 impl Lane {
     pub const ALL: [Lane; 2] = [Lane::Control, Lane::Bulk];
 
-    pub(super) fn kind(self) -> StreamKind {
+    pub(in crate::transport) fn kind(self) -> StreamKind {
         match self {
             Lane::Control => StreamKind::Control,
             Lane::Bulk => StreamKind::Bulk,
@@ -94,44 +94,44 @@ impl TransportConfig {
 
 /// Returns the limit on accepted connections: half of the process's file descriptor limit. The other half is left
 /// for the log, outgoing connections and the application. `None` means that descriptors are unlimited.
-pub(super) fn connections_for(descriptors: Option<u64>) -> usize {
+pub(in crate::transport) fn connections_for(descriptors: Option<u64>) -> usize {
     let half = descriptors.and_then(|limit| usize::try_from(limit / 2).ok()).unwrap_or(MAX_CONNECTIONS);
     half.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
 }
 
 /// Upper limit on the accepted connections.
-pub(super) const MAX_CONNECTIONS: usize = 1024;
+pub(in crate::transport) const MAX_CONNECTIONS: usize = 1024;
 
 /// Lower limit on the accepted connections; with fewer, peers would be kept out.
-pub(super) const MIN_CONNECTIONS: usize = 16;
+pub(in crate::transport) const MIN_CONNECTIONS: usize = 16;
 
 /// HTTP paths of the gRPC service's methods.
-pub(super) const PEER: &str = "/raftify.v1.Raft/Peer";
-pub(super) const SNAPSHOT: &str = "/raftify.v1.Raft/Snapshot";
-pub(super) const CALL: &str = "/raftify.v1.Raft/Call";
-pub(super) const CALLS: &str = "/raftify.v1.Raft/Calls";
-pub(super) const BACKUP: &str = "/raftify.v1.Raft/Backup";
-pub(super) const LOG: &str = "/raftify.v1.Raft/Log";
+pub(in crate::transport) const PEER: &str = "/raftify.v1.Raft/Peer";
+pub(in crate::transport) const SNAPSHOT: &str = "/raftify.v1.Raft/Snapshot";
+pub(in crate::transport) const CALL: &str = "/raftify.v1.Raft/Call";
+pub(in crate::transport) const CALLS: &str = "/raftify.v1.Raft/Calls";
+pub(in crate::transport) const BACKUP: &str = "/raftify.v1.Raft/Backup";
+pub(in crate::transport) const LOG: &str = "/raftify.v1.Raft/Log";
 
 /// Metadata key on a failed call. Its value is the [`ErrorCode`] of a request that was rejected before it reached
 /// the driver.
-pub(super) const REFUSED: &str = "raftify-refused";
+pub(in crate::transport) const REFUSED: &str = "raftify-refused";
 
 /// Size limit, in bytes, of all messages except frames, calls and answers to calls.
-pub(super) const SMALL: usize = 1 << 20;
+pub(in crate::transport) const SMALL: usize = 1 << 20;
 
 /// Size limit, in bytes, of one `Calls` message. Larger calls use the `Call` method, which reserves budget before
 /// it allocates memory.
-pub(super) const CALLS_MESSAGE: usize = 64 << 10;
+pub(in crate::transport) const CALLS_MESSAGE: usize = 64 << 10;
 
 /// Maximum number of in-flight calls per connection.
-pub(super) const OPEN_CALLS: usize = 4096;
+pub(in crate::transport) const OPEN_CALLS: usize = 4096;
 
 /// Limit in bytes of the control lane's queue, on each side.
-pub(super) const CONTROL_BYTES: usize = 8 << 20;
+pub(in crate::transport) const CONTROL_BYTES: usize = 8 << 20;
 
 /// Returns the status for a call that was rejected before it reached the driver.
-pub(super) fn refuse(code: ErrorCode, message: &str) -> tonic::Status {
+pub(in crate::transport) fn refuse(code: ErrorCode, message: &str) -> tonic::Status {
     let mut status = tonic::Status::failed_precondition(message);
     status.metadata_mut().insert(REFUSED, (code as i32).into());
     status

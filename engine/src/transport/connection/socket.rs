@@ -10,9 +10,9 @@ use tokio::sync::oneshot;
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
-use super::guard::{Accepted, Guard};
 use super::tcp::Tcp;
-use super::tls::reason;
+use crate::transport::server::guard::{Accepted, Guard};
+use crate::transport::tls::reason;
 
 enum Carrier {
     Plain(Tcp),

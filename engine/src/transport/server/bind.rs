@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::net::{lookup_host, TcpListener};
 use tokio::time::{sleep, Instant};
 
-use super::config::TransportConfig;
 use crate::address;
 use crate::error::{Error, Result};
+use crate::transport::state::config::TransportConfig;
 
 /// How long a node waits for its own host name to resolve. A container's name often appears in DNS several seconds
 /// after the container starts.

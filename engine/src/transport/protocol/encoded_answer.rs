@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use crate::budget::Budget;
     use crate::error::ErrorCode;
-    use crate::transport::rpc::calls_codec::decode_answers;
+    use crate::transport::protocol::calls_codec::decode_answers;
 
     fn decoded(encoded: EncodedAnswer, number: u64) -> Result<Reply> {
         let EncodedAnswer { head, tail } = encoded.numbered(number);

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use super::service::TransportShared;
-use super::tls::identity::Identity;
-use super::tls::roles::Role;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{MemberChange, Request};
+use crate::transport::server::service::TransportShared;
+use crate::transport::tls::identity::Identity;
+use crate::transport::tls::roles::Role;
 
 /// The longest description of an action in the log, in characters.
 const MAX_LOGGED: usize = 500;

@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
-use super::access::Caller;
-use super::connection_limiter::{ConnectionSlot, SpareSlot};
-use super::rpc::reply_body::ClientUsage;
 use super::service::TransportShared;
+use crate::transport::protocol::reply_body::ClientUsage;
+use crate::transport::state::access::Caller;
+use crate::transport::state::connection_limiter::{ConnectionSlot, SpareSlot};
 
 /// Length in bytes of HTTP/2's preface, which a connection must send before anything else.
-pub(super) const PREFACE: usize = 24;
+pub(in crate::transport) const PREFACE: usize = 24;
 
 /// The delay between a rejection and closing the connection. It lets the rejection reach the client, which then
 /// stops sending on the connection.
-pub(super) const LINGER: Duration = Duration::from_secs(1);
+pub(in crate::transport) const LINGER: Duration = Duration::from_secs(1);
 
 /// A connection yields to other tasks after reading this many bytes. HTTP/2 would otherwise buffer its whole window
 /// before a call has been charged to the budget, or rejected.
@@ -55,7 +55,7 @@ pub struct Accepted {
 }
 
 impl Guard {
-    pub(super) fn new(shared: &TransportShared, slot: ConnectionSlot, caller: Caller) -> Self {
+    pub(in crate::transport) fn new(shared: &TransportShared, slot: ConnectionSlot, caller: Caller) -> Self {
         let mut stop = shared.stop.clone();
         let patience = shared.config.hello_timeout;
         Guard {

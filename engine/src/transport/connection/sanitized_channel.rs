@@ -18,9 +18,9 @@ const DETAILS: &str = "grpc-status-details-bin";
 /// The channel of every connection that this library opens.
 #[derive(Clone)]
 pub struct SanitizedChannel {
-    pub(super) channel: Channel,
+    pub(in crate::transport) channel: Channel,
     /// The liveness of its only socket.
-    pub(super) socket: Weak<()>,
+    pub(in crate::transport) socket: Weak<()>,
 }
 
 impl SanitizedChannel {

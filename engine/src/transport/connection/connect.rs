@@ -12,14 +12,14 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 use tonic::Status;
 
-use super::config::TransportConfig;
 use super::host_names::HostNames;
 use super::sanitized_channel::SanitizedChannel;
 use super::socket::Socket;
 use super::tcp::Tcp;
-use super::tls::reason::{handshake, Side};
-use super::tls::DialConfig;
 use crate::error::ErrorCode;
+use crate::transport::state::config::TransportConfig;
+use crate::transport::tls::reason::{handshake, Side};
+use crate::transport::tls::DialConfig;
 
 /// Timeouts for an outgoing connection.
 #[derive(Clone, Copy)]

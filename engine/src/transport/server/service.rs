@@ -22,35 +22,37 @@ use tonic::codec::Decoder;
 use tonic::{Status, Streaming};
 use tower::Service;
 
-use super::access::{Action, Caller};
-use super::config::{refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, LOG, PEER, SMALL, SNAPSHOT};
-use super::connection_limiter::SpareSlot;
-use super::envelope::{Open, OVERHEAD};
 use super::guard::Accepted;
-use super::host_names::HostNames;
-use super::incoming::{Incoming, Permit};
-use super::message_stream::MessageReader;
-use super::peer::limits;
-use super::peer::snapshot::{self, SnapshotIntake};
-use super::rejection_log::RejectionLog;
-use super::rpc::backup;
-use super::rpc::calls_codec::MembersWire;
-use super::rpc::calls_service::calls;
-use super::rpc::codec::decode_unary_call;
-use super::rpc::encoded_answer::EncodedAnswer;
-use super::rpc::gate::Gate;
-use super::rpc::home_cluster::{NodeCluster, CLUSTER};
-use super::rpc::limited_body::LimitedBody;
-use super::rpc::log_stream::{self, LogCursors};
-use super::rpc::raftify_py;
-use super::rpc::reply_body::{respond, Framing};
-use super::tls::{DialConfig, News};
 use crate::budget::{Budget, FrameCharge, PER_CALL};
 use crate::cluster::{NodeId, Uid};
 use crate::error::{ErrorCode, Result};
 use crate::request::Reply;
 use crate::sys::locks::lock;
 use crate::tasks::TaskOutcome;
+use crate::transport::connection::host_names::HostNames;
+use crate::transport::peer::snapshot::{self, SnapshotIntake};
+use crate::transport::protocol::calls_codec::MembersWire;
+use crate::transport::protocol::codec::decode_unary_call;
+use crate::transport::protocol::encoded_answer::EncodedAnswer;
+use crate::transport::protocol::envelope::{Open, OVERHEAD};
+use crate::transport::protocol::limited_body::LimitedBody;
+use crate::transport::protocol::limits;
+use crate::transport::protocol::message_stream::MessageReader;
+use crate::transport::protocol::reply_body::{respond, Framing};
+use crate::transport::rpc::backup;
+use crate::transport::rpc::calls_service::calls;
+use crate::transport::rpc::gate::Gate;
+use crate::transport::rpc::home_cluster::{NodeCluster, CLUSTER};
+use crate::transport::rpc::log_stream::{self, LogCursors};
+use crate::transport::rpc::raftify_py;
+use crate::transport::state::access::{Action, Caller};
+use crate::transport::state::config::{
+    refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, LOG, PEER, SMALL, SNAPSHOT,
+};
+use crate::transport::state::connection_limiter::SpareSlot;
+use crate::transport::state::rejection_log::RejectionLog;
+use crate::transport::tls::{DialConfig, News};
+use crate::transport::types::incoming::{Incoming, Permit};
 use crate::wire::{Hello, StreamKind, Verdict};
 
 /// The timeout for receiving a complete call.
@@ -69,9 +71,9 @@ pub struct TransportShared {
     pub stop: watch::Receiver<bool>,
     streams: Arc<Semaphore>,
     /// The slots for call streams. Each stream may hold one message that is not yet charged to the budget.
-    pub(super) call_streams: Arc<Semaphore>,
+    pub(in crate::transport) call_streams: Arc<Semaphore>,
     /// The member list for clients.
-    pub(super) members: watch::Sender<MembersWire>,
+    pub(in crate::transport) members: watch::Sender<MembersWire>,
     pub backups: Arc<Semaphore>,
     pub log_cursors: LogCursors,
     /// The accepted stream of each peer and kind; dropping the sender ends that stream.
@@ -79,7 +81,7 @@ pub struct TransportShared {
     numbers: AtomicU64,
     pub rejections: RejectionLog,
     /// Whether the rejection of a raftify-py caller has been logged.
-    pub(super) refused_raftify_py: AtomicBool,
+    pub(in crate::transport) refused_raftify_py: AtomicBool,
     pokes: Mutex<HashMap<NodeId, Arc<Notify>>>,
     /// Look-ups of the peers' host names.
     pub names: HostNames,
@@ -128,17 +130,17 @@ impl TransportShared {
         self.log_rejection("connection", from, reason);
     }
 
-    pub(super) fn log_rejection(&self, what: &str, from: std::net::SocketAddr, reason: String) {
+    pub(in crate::transport) fn log_rejection(&self, what: &str, from: std::net::SocketAddr, reason: String) {
         if let Some(line) = self.rejections.line(what, from, reason, std::time::Instant::now()) {
             self.say(slog::Level::Warning, line);
         }
     }
 
-    pub(super) fn report_task(&self, name: &'static str, outcome: TaskOutcome) {
+    pub(in crate::transport) fn report_task(&self, name: &'static str, outcome: TaskOutcome) {
         let _ = self.incoming.send(Incoming::Task { name, outcome });
     }
 
-    pub(super) fn report_expiry(&self) {
+    pub(in crate::transport) fn report_expiry(&self) {
         let chain = self.config.tls.as_ref().map(|tls| tls.expiries()).unwrap_or_default();
         let expires = chain.iter().map(|one| one.expires).min();
         let renewal_due = chain.iter().map(|one| one.renewal_due).min();
@@ -226,7 +228,7 @@ impl Drop for Registration {
     }
 }
 
-pub(super) type HttpAnswer = http::Response<Body>;
+pub(in crate::transport) type HttpAnswer = http::Response<Body>;
 
 #[derive(Clone)]
 pub struct RaftService {
@@ -449,7 +451,7 @@ async fn next_frame(
 }
 
 /// Rejects a client's call if its connection holds a spare slot, which is reserved for members.
-pub(super) fn refuse_spare(shared: &TransportShared, from: &Accepted) -> Option<HttpAnswer> {
+pub(in crate::transport) fn refuse_spare(shared: &TransportShared, from: &Accepted) -> Option<HttpAnswer> {
     let (from, why) = from.standing.refusal()?;
     shared.turn_away(from, why.clone());
     Some(refuse(ErrorCode::ConnectionFailed, &why).into_http())

@@ -147,7 +147,7 @@ mod tests {
     use tonic::codec::EncodeBody;
 
     use super::*;
-    use crate::transport::envelope::Envelope;
+    use crate::transport::protocol::envelope::Envelope;
 
     /// A body that is pending before each of its chunks.
     struct Chunks(VecDeque<Bytes>, bool);

@@ -16,10 +16,10 @@ use tokio_stream::Stream;
 use tonic::body::Body;
 use tonic::Status;
 
+use super::envelope::{self, OVERHEAD};
+use super::message_stream::{put_prefix, CHUNK_BYTES, PREFIX};
 use crate::budget::{Account, Budget, CallAccount, SMALL_REPLY_BYTES};
-use crate::transport::envelope::{self, OVERHEAD};
-use crate::transport::message_stream::{put_prefix, CHUNK_BYTES, PREFIX};
-use crate::transport::service::HttpAnswer;
+use crate::transport::server::service::HttpAnswer;
 
 /// One connection's use of the node's budget.
 #[derive(Debug)]

@@ -2,25 +2,25 @@
 
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
-use super::config::Lane;
-use super::connect::Unreachable;
-use super::peer::outgoing::Outgoing;
-use super::rpc::answer_slot::AnswerSlot;
-use super::rpc::backup_stream::BackupRequest;
+use super::answer_slot::AnswerSlot;
+use super::backup_stream::BackupRequest;
+use super::outgoing::Outgoing;
 use crate::budget::FrameCharge;
 use crate::cluster::NodeId;
 use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
 use crate::tasks::TaskOutcome;
+use crate::transport::connection::connect::Unreachable;
+use crate::transport::state::config::Lane;
 use crate::wire::{Hello, Item, SnapshotHeader, Welcome};
 
 /// Counts a received frame against its lane's limit and the node's budget, until it is dropped. Holding permits applies
 /// backpressure to the peer.
 #[derive(Debug)]
 pub struct Permit {
-    pub(super) _lane: OwnedSemaphorePermit,
+    pub(in crate::transport) _lane: OwnedSemaphorePermit,
     /// `None` on the control lane, which never waits for the budget.
-    pub(super) charge: Option<FrameCharge>,
+    pub(in crate::transport) charge: Option<FrameCharge>,
 }
 
 #[cfg(test)]

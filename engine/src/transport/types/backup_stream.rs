@@ -49,7 +49,7 @@ pub struct Pipe {
 }
 
 /// The reading end.
-pub(super) struct BackupStream {
+pub(in crate::transport) struct BackupStream {
     pub pieces: mpsc::Receiver<Bytes>,
     flags: Arc<Flags>,
     done: oneshot::Receiver<Result<u64, String>>,

@@ -17,10 +17,10 @@ use http_body::{Frame, SizeHint};
 use tokio::time::Sleep;
 use tonic::Status;
 
+use super::message_stream::PREFIX;
 use crate::budget::{CallAccount, CallCharge};
 use crate::error::ErrorCode;
-use crate::transport::config::refuse;
-use crate::transport::message_stream::PREFIX;
+use crate::transport::state::config::refuse;
 
 /// The number of bytes that a stream may send before its handshake is accepted.
 pub const GREETING: usize = 64 << 10;
@@ -162,7 +162,7 @@ mod tests {
 
     fn code(admitted: Result<(), Status>) -> Option<ErrorCode> {
         ErrorCode::from_i32(
-            admitted.err()?.metadata().get(crate::transport::config::REFUSED)?.to_str().ok()?.parse().ok()?,
+            admitted.err()?.metadata().get(crate::transport::state::config::REFUSED)?.to_str().ok()?.parse().ok()?,
         )
     }
 

@@ -1,0 +1,10 @@
+//! The bytes on the wire: method names, framing, encodings and size limits.
+
+pub(crate) mod calls_codec;
+pub(crate) mod codec;
+pub(crate) mod encoded_answer;
+pub(crate) mod envelope;
+pub(crate) mod limited_body;
+pub(crate) mod limits;
+pub(crate) mod message_stream;
+pub(crate) mod reply_body;

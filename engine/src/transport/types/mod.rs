@@ -1,0 +1,7 @@
+//! The types that the transport shares with the driver and the client.
+
+pub(crate) mod answer_slot;
+pub(crate) mod answer_stream;
+pub(crate) mod backup_stream;
+pub(crate) mod incoming;
+pub(crate) mod outgoing;
