@@ -22,7 +22,7 @@ use super::silence::gone_silent;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
-use crate::transport::peer::dial::jitter;
+use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::call_stream::Asked;
 use crate::transport::rpc::client::{changes_nothing, Sent};
 use crate::transport::rpc::client_connection::ClientConnection;

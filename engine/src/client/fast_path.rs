@@ -15,8 +15,8 @@ use super::pacer::InFlight;
 use super::request::{RequestContext, Unfinished};
 use super::session_window::CommandSlot;
 use crate::request::{Completion, Request, Token};
-use crate::transport::rpc::call_stream::Answered;
 use crate::transport::rpc::client::Sent;
+use crate::transport::rpc::connection_event::Answered;
 
 /// The interval between checks for slow requests. A slow request gets its own task after one to two intervals.
 const LOOK: Duration = Duration::from_millis(100);

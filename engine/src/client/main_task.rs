@@ -19,7 +19,7 @@ use super::shortcut::Guide;
 use crate::error::{Error, ErrorCode, Result};
 use crate::node::LogRecord;
 use crate::request::{Completion, Reply, Request, Timeout, Token};
-use crate::transport::rpc::call_stream::{Answered, ConnectionEvent};
+use crate::transport::rpc::connection_event::{Answered, ConnectionEvent};
 
 /// The maximum number of inputs to handle before checking for replies again.
 const INPUTS: usize = 1024;

@@ -15,7 +15,7 @@ use super::session::Session;
 use super::session_window::{CommandSlot, WINDOW};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{InSession, Reply, Request, Token};
-use crate::transport::peer::dial::jitter;
+use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::client::changes_nothing;
 
 /// A request for which a task is needed.

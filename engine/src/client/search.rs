@@ -17,7 +17,7 @@ use super::cluster::Cluster;
 use crate::request::{Reply, Request};
 use crate::status::{Role, Status};
 use crate::sys::locks::lock;
-use crate::transport::peer::dial::jitter;
+use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::client::Sent;
 
 /// How long a request waits before other members are probed, and the minimum interval between a client's searches.

@@ -14,7 +14,7 @@ use super::cluster::Cluster;
 use super::search::{answers, search_again};
 use crate::address;
 use crate::sys::locks::lock;
-use crate::transport::peer::dial::jitter;
+use crate::transport::connection::jitter::jitter;
 use crate::transport::MembersWire;
 
 /// The jitter with which clients connect to a new leader.

@@ -19,7 +19,20 @@
 //! Threads: all tasks run one at a time on one runtime, and [`Transport`] must be used on that runtime. Snapshot
 //! files are read and written only on blocking threads.
 //!
-//! These modules limit incoming traffic, from the outermost layer inwards. Most of the sizes are in `state::config`.
+//! Each layer imports only from the layers below it, which `tests/repo/test_transport_layers.py` checks:
+//!
+//! ```text
+//!  server       listens, accepts connections, and routes their requests
+//!  peer, rpc    both sides of the traffic between nodes, and of clients' calls
+//!  state        the settings, what a node's tasks share, and each caller's rights
+//!  connection   name resolution, dialling and sockets
+//!  tls          certificates
+//!  types        what the driver and the client exchange with the transport
+//!  protocol     method names, framing, encodings and size limits
+//! ```
+//!
+//! These modules limit incoming traffic, from the outermost layer inwards. Most of the sizes are in `state::config`
+//! and `protocol::methods`.
 //!
 //! - `state::connection_limiter`: the number of connections.
 //! - `state::access`: the requests that a certificate's role allows.
@@ -28,7 +41,8 @@
 //! - [`crate::budget`]: the total size of the calls and frames that the node holds.
 //! - `rpc::calls_service`: the calls on a client's stream.
 //! - `protocol::encoded_answer` and `types::answer_stream`: the replies that a client has not read.
-//! - `server::service`: the number of streams, and the bytes of a peer's frames that the driver holds.
+//! - `server::service`: the number of streams.
+//! - `peer::receive`: the bytes of a peer's frames that the driver holds.
 //! - `protocol::message_stream`: the size of a peer's message.
 //! - `protocol::limits`: the memory that a peer's message uses once decoded.
 
@@ -37,7 +51,7 @@ mod access_tests;
 pub(crate) mod connection;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
-pub(crate) mod peer;
+mod peer;
 mod protocol;
 #[cfg(test)]
 mod refusal_tests;
@@ -63,22 +77,24 @@ use crate::cluster::NodeId;
 use crate::error::Result;
 use crate::sys::locks::lock;
 use crate::wire::{Hello, SnapshotHeader};
-pub use state::config::{Lane, TransportConfig};
-pub use types::answer_slot::AnswerSlot;
-pub use types::incoming::{ChunkRequest, Confirmed, Incoming, Permit};
+use peer::dial::{self, Local, Slot, Target};
+use peer::snapshot;
+use server::bind::{self, Bound};
+use server::{certificate_watch, listen};
+use state::shared::TransportShared;
 
 pub use crate::config::TlsFiles;
 pub use crate::core::types::raft_message::{decode_message, encode_entries, Encoded};
-pub use connection::connect::Unreachable;
-use peer::dial::{self, Local, Slot, Target};
-use peer::snapshot;
-pub use peer::snapshot::{IntakeFile, SnapshotIntake, SnapshotSource, CHUNK};
 pub use protocol::calls_codec::MembersWire;
-use server::bind::{self, Bound};
-use server::listen;
-use server::service::TransportShared;
+pub use protocol::methods::CHUNK;
+pub use state::config::TransportConfig;
 pub use tls::files::validate;
+pub use types::answer_slot::AnswerSlot;
+pub use types::incoming::{ChunkRequest, Confirmed, Incoming, Permit};
+pub use types::lane::Lane;
 pub use types::outgoing::{Outgoing, OutgoingKind};
+pub use types::snapshot_files::{IntakeFile, SnapshotIntake, SnapshotSource};
+pub use types::unreachable::Unreachable;
 
 struct Peer {
     target: watch::Sender<Target>,
@@ -119,7 +135,7 @@ impl Transport {
         let (stop, stopped) = watch::channel(false);
         let shared = Arc::new(TransportShared::new(config, incoming, intake, stopped));
         let mut tasks = listen::serve(Arc::clone(&shared), listeners);
-        tasks.push(tokio::spawn(tls::expiry::watch(Arc::clone(&shared))));
+        tasks.push(tokio::spawn(certificate_watch::watch(Arc::clone(&shared))));
         let local = Arc::new(Local { shared, hello: Mutex::default(), hello_set: Notify::new() });
         Ok(Transport { local, stop, peers: BTreeMap::new(), tasks, sending: Arc::default(), listen_addr, raft_addr })
     }
@@ -143,7 +159,7 @@ impl Transport {
             let stays = peers.contains_key(id);
             if !stays {
                 shared.hang_up(*id);
-                shared.forget_poke(*id);
+                shared.forget_peer(*id);
             }
             stays
         });
@@ -158,11 +174,12 @@ impl Transport {
                 }
                 None => {
                     let (target, _) = watch::channel(Target { addr: addr.clone(), dial: 0 });
-                    let poke = self.local.shared.poke(*id);
+                    let redial = self.local.shared.redial_signal(*id);
                     let lanes = <[Slot; 2]>::default();
                     for lane in Lane::ALL {
-                        let (local, poke) = (Arc::clone(&self.local), Arc::clone(&poke));
-                        let task = dial::keep_dialling(local, *id, lane, target.subscribe(), lanes.clone(), poke);
+                        let local = Arc::clone(&self.local);
+                        let redial = Arc::clone(&redial);
+                        let task = dial::keep_dialling(local, *id, lane, target.subscribe(), lanes.clone(), redial);
                         self.tasks.push(tokio::spawn(task));
                     }
                     self.tasks.retain(|task| !task.is_finished());

@@ -15,10 +15,12 @@ use tonic::{Code, Streaming};
 use super::connection::connect::{connect, DialTimeouts};
 use super::connection::host_names::HostNames;
 use super::connection::sanitized_channel::SanitizedChannel;
+use super::protocol::methods::{PEER, SNAPSHOT};
 use super::rpc::client::{ask, Sent};
-use super::state::config::{Lane, TransportConfig, PEER, SNAPSHOT};
+use super::state::config::TransportConfig;
 use super::tests::{beside, greeting, header, run, sealed, settings, Host, Raw};
 use super::types::incoming::Incoming;
+use super::types::lane::Lane;
 use crate::error::{Committed, ErrorCode};
 use crate::request::{Reply, Request};
 use crate::wire::{

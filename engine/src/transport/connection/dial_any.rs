@@ -13,7 +13,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{timeout_at, Instant};
 
-use super::connect::Unreachable;
+use crate::transport::types::unreachable::Unreachable;
 
 /// How long an attempt runs before the next address is tried as well.
 const HEAD_START: Duration = Duration::from_millis(100);

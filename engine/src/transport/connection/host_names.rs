@@ -15,9 +15,9 @@ use tokio::net::{lookup_host, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{timeout, Instant};
 
-use super::connect::Unreachable;
 use super::dial_any::{dial_any, open_tcp, LastReached};
 use crate::sys::locks::lock;
+use crate::transport::types::unreachable::Unreachable;
 
 /// How long a cached result is used without a new lookup.
 const FRESH: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! A connection with or without TLS, which the side that accepted it can end.
+//! A connection with or without TLS.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -8,10 +8,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio_rustls::TlsStream;
-use tonic::transport::server::Connected;
 
 use super::tcp::Tcp;
-use crate::transport::server::guard::{Accepted, Guard};
 use crate::transport::tls::reason;
 
 enum Carrier {
@@ -21,27 +19,24 @@ enum Carrier {
 
 /// Receives the result of a connection's first read. Until then, it is unknown whether the other side has accepted
 /// our certificate, or expects TLS on a plaintext connection.
-pub type FirstWord = oneshot::Sender<io::Result<()>>;
+pub type FirstRead = oneshot::Sender<io::Result<()>>;
 
 /// A connection, accepted or dialled.
 pub struct Socket {
     carrier: Carrier,
-    /// The guard of an accepted connection. A dialled connection has none: the code that dialled
-    /// ends it.
-    guard: Option<Guard>,
     /// Where the outcome of a dialled connection's first read is reported. `None` after that.
-    first_word: Option<FirstWord>,
+    first_read: Option<FirstRead>,
     liveness: Arc<()>,
 }
 
 impl Socket {
     pub fn plain(tcp: Tcp) -> Self {
-        Socket { carrier: Carrier::Plain(tcp), guard: None, first_word: None, liveness: Arc::default() }
+        Socket { carrier: Carrier::Plain(tcp), first_read: None, liveness: Arc::default() }
     }
 
     pub fn secured(stream: impl Into<TlsStream<Tcp>>) -> Self {
         let carrier = Carrier::Secured(Box::new(stream.into()));
-        Socket { carrier, guard: None, first_word: None, liveness: Arc::default() }
+        Socket { carrier, first_read: None, liveness: Arc::default() }
     }
 
     /// Returns a reference that is valid until this socket is dropped, which happens when its connection ends.
@@ -49,12 +44,8 @@ impl Socket {
         Arc::downgrade(&self.liveness)
     }
 
-    pub fn guarded(self, guard: Guard) -> Self {
-        Socket { guard: Some(guard), ..self }
-    }
-
-    pub fn reporting_to(self, first_word: FirstWord) -> Self {
-        Socket { first_word: Some(first_word), ..self }
+    pub fn reporting_to(self, first_read: FirstRead) -> Self {
+        Socket { first_read: Some(first_read), ..self }
     }
 
     /// Interprets the first read, for both the dialling code and the reader.
@@ -76,31 +67,16 @@ impl Carrier {
     }
 }
 
-impl Connected for Socket {
-    type ConnectInfo = Option<Accepted>;
-
-    fn connect_info(&self) -> Option<Accepted> {
-        self.guard.as_ref().map(Guard::accepted)
-    }
-}
-
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if let Some(guard) = &mut this.guard {
-            guard.before_read(cx)?;
-            std::task::ready!(guard.poll_turn(cx));
-        }
         let before = buf.filled().len();
         let polled = this.carrier.poll_read(cx, buf);
-        if let Some(guard) = &mut this.guard {
-            guard.after_read(cx, buf.filled().len().saturating_sub(before))?;
-        }
         match polled {
-            Poll::Ready(read) if this.first_word.is_some() => {
+            Poll::Ready(read) if this.first_read.is_some() => {
                 let first = this.first(read.map(|()| buf.filled().get(before..).unwrap_or_default()));
                 let copy = first.as_ref().copied().map_err(|e| io::Error::new(e.kind(), e.to_string()));
-                if let Some(tell) = this.first_word.take() {
+                if let Some(tell) = this.first_read.take() {
                     let _ = tell.send(first);
                 }
                 Poll::Ready(copy)

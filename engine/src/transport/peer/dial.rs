@@ -18,15 +18,18 @@ use tower::Service as _;
 use super::queue::{LaneBody, LaneQueue};
 use crate::cluster::NodeId;
 use crate::sys::locks::lock;
-use crate::transport::connection::connect::Unreachable;
-use crate::transport::connection::connect::{chain, connect, of_status, DialTimeouts};
+use crate::transport::connection::connect::{connect, DialTimeouts};
+use crate::transport::connection::jitter::jitter;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
 use crate::transport::protocol::envelope::{Open, Parts, OVERHEAD};
+use crate::transport::protocol::error_text::{chain, of_status};
 use crate::transport::protocol::limits;
 use crate::transport::protocol::message_stream::MessageWriter;
-use crate::transport::server::service::TransportShared;
-use crate::transport::state::config::{Lane, CONTROL_BYTES, PEER, SMALL};
+use crate::transport::protocol::methods::{CONTROL_BYTES, PEER, SMALL};
+use crate::transport::state::shared::TransportShared;
 use crate::transport::types::incoming::Incoming;
+use crate::transport::types::lane::Lane;
+use crate::transport::types::unreachable::Unreachable;
 use crate::wire::{Hello, StreamKind, Verdict, Welcome, PROTOCOL_VERSION};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -71,12 +74,6 @@ pub struct Target {
     pub addr: String,
     /// Incremented to force a reconnect.
     pub dial: u64,
-}
-
-/// Returns a random time between half of `span` and all of it.
-pub fn jitter(span: Duration) -> Duration {
-    let part = getrandom::u32().unwrap_or(0) % 1024;
-    span / 2 + span / 2 * part / 1024
 }
 
 /// Returns the address to dial after `failed` failed attempts. Every second attempt uses the peer's alternative
@@ -151,7 +148,7 @@ pub async fn keep_dialling(
     lane: Lane,
     mut target: watch::Receiver<Target>,
     lanes: [Slot; 2],
-    poke: Arc<Notify>,
+    redial: Arc<Notify>,
 ) {
     let ((Lane::Control, [slot, other_lane]) | (Lane::Bulk, [other_lane, slot])) = (lane, lanes);
     let mut lost: Option<LostStream> = None;
@@ -169,7 +166,7 @@ pub async fn keep_dialling(
         let end = tokio::select! {
             why = session(&local, peer, lane, &addr, &slot) => Some(why),
             changed = target.changed() => changed.is_ok().then(|| "reconnecting on request".into()),
-            () = poked_while_connecting(&slot, &poke) => {
+            () = dialled_while_connecting(&slot, &redial) => {
                 // A connection attempt to a partitioned host may be stuck in TCP retransmission timers, even though
                 // the peer is reachable again.
                 finish(&shared, peer, lane, &slot, "the peer is up: reconnecting".into());
@@ -207,7 +204,7 @@ pub async fn keep_dialling(
                 }
             }
             // The peer has dialled this node, so it can be reached.
-            _ = poke.notified() => backoff = Backoff::new(),
+            _ = redial.notified() => backoff = Backoff::new(),
             changed = target.changed() => match changed {
                 Ok(()) => backoff = Backoff::new(),
                 Err(_) => return,
@@ -218,9 +215,9 @@ pub async fn keep_dialling(
 }
 
 /// Returns when the peer has dialled this node while this node has no connection to it.
-async fn poked_while_connecting(slot: &Slot, poke: &Notify) {
+async fn dialled_while_connecting(slot: &Slot, redial: &Notify) {
     loop {
-        poke.notified().await;
+        redial.notified().await;
         if lock(slot).is_none() {
             return;
         }

@@ -2,4 +2,5 @@
 
 pub(crate) mod dial;
 pub(crate) mod queue;
+pub(crate) mod receive;
 pub(crate) mod snapshot;

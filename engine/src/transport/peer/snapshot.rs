@@ -4,7 +4,6 @@
 //! Each side buffers only a few chunks. Files are read and written only on blocking threads. Every chunk travels in
 //! a checksummed message, and the receiving file's `finish` verifies the whole snapshot.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,61 +18,17 @@ use super::dial::{self, Local};
 use crate::cluster::NodeId;
 use crate::error::{Error, ErrorCode, Result};
 use crate::transport::connection::connect::{self, DialTimeouts};
+use crate::transport::protocol::error_text::of_status;
 use crate::transport::protocol::limits;
-use crate::transport::server::service::{Inbound, Registration};
-use crate::transport::state::config::SNAPSHOT;
+use crate::transport::protocol::methods::{CHUNK, KEEPALIVE_INTERVAL, SNAPSHOT};
+use crate::transport::state::inbound::Inbound;
+use crate::transport::state::shared::Registration;
 use crate::transport::types::incoming::Incoming;
+use crate::transport::types::snapshot_files::{blocking, read_chunk, SnapshotSource};
 use crate::wire::{
     Hello, SnapshotChunk, SnapshotDown, SnapshotDownBody, SnapshotHeader, SnapshotOpen, SnapshotUp, SnapshotUpBody,
     StreamKind, Welcome,
 };
-
-/// Bytes in one chunk.
-pub const CHUNK: usize = 256 << 10;
-/// The maximum interval between the keepalives that the receiver sends during disk I/O.
-pub(in crate::transport) const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
-
-/// The place where received snapshots are stored. It is called on blocking threads.
-pub trait SnapshotIntake: Send + Sync + 'static {
-    /// Opens the file for this snapshot, and returns it with the number of bytes left from an earlier attempt (from
-    /// 0 to `header.size`). It is not called again for the same sender until that file is dropped. It may be called
-    /// for another sender, after which operations on the earlier file may fail. It is not called for a snapshot
-    /// without a file.
-    fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(Box<dyn IntakeFile>, u64)>;
-
-    /// Opens one of this node's own snapshot files, to send it as a backup. Returns `None` if it has
-    /// been removed.
-    fn own(&self, _path: &Path) -> Result<Option<Arc<dyn SnapshotSource>>> {
-        Ok(None)
-    }
-}
-
-/// The file of a snapshot that is being received. If it is dropped unfinished, it may keep its
-/// bytes for the next attempt.
-pub trait IntakeFile: Send + 'static {
-    /// Writes a chunk. Chunks come in order and without gaps, from the offset that
-    /// [`SnapshotIntake::begin`] returned.
-    fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<()>;
-    /// Checks the file against the header once all bytes are there, and makes it durable (S6,
-    /// snapshot before log).
-    fn finish(self: Box<Self>) -> Result<()>;
-}
-
-/// The source of a snapshot that is being sent. It is called on blocking threads.
-pub trait SnapshotSource: Send + Sync + 'static {
-    /// Fills `buf` from `offset` on, as far as the file goes. Returns the number of bytes read, 0
-    /// at the end of the file.
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> std::io::Result<usize>;
-}
-
-/// Reads up to `max_bytes` at `offset`. Returns no bytes at the end of the snapshot.
-pub(in crate::transport) fn read_chunk(source: &dyn SnapshotSource, offset: u64, max_bytes: usize) -> Result<Vec<u8>> {
-    let failed = |e| Error::not_done(ErrorCode::Storage, format!("cannot read the snapshot at {offset}: {e}"));
-    let mut data = vec![0; max_bytes];
-    let read = source.read_at(offset, &mut data).map_err(failed)?;
-    data.truncate(read);
-    Ok(data)
-}
 
 fn up(body: SnapshotUpBody) -> Bytes {
     SnapshotUp { body: Some(body) }.encode_to_vec().into()
@@ -95,20 +50,11 @@ pub fn welcome(welcome: Welcome) -> Vec<u8> {
     down(SnapshotDownBody::Welcome(Box::new(welcome)))
 }
 
-/// Runs `work` on a blocking thread. If it panics, only this snapshot fails.
-pub(in crate::transport) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|_| Err(Error::not_done(ErrorCode::Internal, "the thread that reads the snapshot file failed")))
-}
-
 // ---- sending ----
 
 async fn answer(answers: &mut Streaming<Bytes>, patience: Duration) -> Result<SnapshotDownBody, String> {
     let message = dial::next(answers, patience).await?;
-    let message = limits::decode::<SnapshotDown>(&message).map_err(|e| connect::of_status(&e))?;
+    let message = limits::decode::<SnapshotDown>(&message).map_err(|e| of_status(&e))?;
     message.body.ok_or_else(|| "the peer's reply is not recognised; it may run a newer version".into())
 }
 
@@ -217,7 +163,7 @@ pub async fn receive(stream: &mut Inbound, from: NodeId, mut registration: Regis
         return Err(Status::invalid_argument("no header"));
     };
     if let Err(reason) = asked(stream, from, &header).await? {
-        return stream.say(down(SnapshotDownBody::Refused(reason)));
+        return stream.try_reply(down(SnapshotDownBody::Refused(reason)));
     }
     let size = if header.has_file { header.size } else { 0 };
     let mut at = 0;
@@ -226,11 +172,11 @@ pub async fn receive(stream: &mut Inbound, from: NodeId, mut registration: Regis
         Ok(()) => {
             let received = Incoming::SnapshotReceived { from, header, raft_message };
             stream.shared.incoming.send(received).map_err(|_| Status::unavailable("the node is closing"))?;
-            stream.say(down(SnapshotDownBody::Done(true)))
+            stream.try_reply(down(SnapshotDownBody::Done(true)))
         }
         Err(Broken::Stream(status)) => Err(status),
         Err(Broken::Disk(error)) => {
-            let told = stream.say(down(SnapshotDownBody::Refused(error.to_string())));
+            let told = stream.try_reply(down(SnapshotDownBody::Refused(error.to_string())));
             let failed = Incoming::SnapshotIntakeFailed { from, index: header.index, error };
             let _ = stream.shared.incoming.send(failed);
             told
@@ -268,10 +214,10 @@ async fn take(
 ) -> Result<(), Broken> {
     let stall = stream.shared.config.snapshot_stall;
     if !header.has_file {
-        return Ok(stream.say(down(SnapshotDownBody::Resume(0)))?);
+        return Ok(stream.try_reply(down(SnapshotDownBody::Resume(0)))?);
     }
     let (intake, wanted) = (Arc::clone(&stream.shared.intake), header.clone());
-    let (mut file, offset) = at_work(stream, 0, move || intake.begin(from, &wanted)).await?;
+    let (mut file, offset) = with_keepalives(stream, 0, move || intake.begin(from, &wanted)).await?;
     if offset > size {
         return Err(Broken::Disk(Error::not_done(
             ErrorCode::Internal,
@@ -279,7 +225,7 @@ async fn take(
         )));
     }
     *at = offset;
-    stream.say(down(SnapshotDownBody::Resume(offset)))?;
+    stream.try_reply(down(SnapshotDownBody::Resume(offset)))?;
     while *at < size {
         let SnapshotUpBody::Chunk(SnapshotChunk { offset, data }) = next(stream, registration, stall).await? else {
             return Err(Status::invalid_argument("no chunk").into());
@@ -289,15 +235,15 @@ async fn take(
         let (Some(end), true) = (end, offset == *at) else {
             return Err(Status::invalid_argument("a chunk is empty, out of order or beyond the end").into());
         };
-        file = at_work(stream, *at, move || file.write_at(offset, &data).map(|()| file)).await?;
+        file = with_keepalives(stream, *at, move || file.write_at(offset, &data).map(|()| file)).await?;
         *at = end;
     }
-    at_work(stream, *at, move || file.finish()).await
+    with_keepalives(stream, *at, move || file.finish()).await
 }
 
 /// Runs disk I/O, sending periodic keepalives to the sender. The work is always awaited, so two threads never
 /// access the file concurrently.
-async fn at_work<T: Send + 'static>(
+async fn with_keepalives<T: Send + 'static>(
     stream: &mut Inbound,
     at: u64,
     work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -306,10 +252,10 @@ async fn at_work<T: Send + 'static>(
     loop {
         tokio::select! {
             done = &mut work => return done.map_err(Broken::Disk),
-            () = tokio::time::sleep(SIGN_OF_LIFE.min(stream.shared.config.snapshot_stall / 3)) => {
+            () = tokio::time::sleep(KEEPALIVE_INTERVAL.min(stream.shared.config.snapshot_stall / 3)) => {
                 // Errors are ignored here: a sender that no longer reads is noticed at its next
                 // message.
-                let _ = stream.say(down(SnapshotDownBody::Working(at)));
+                let _ = stream.try_reply(down(SnapshotDownBody::Working(at)));
             }
         }
     }

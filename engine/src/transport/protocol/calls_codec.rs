@@ -8,10 +8,10 @@ use prost::encoding::decode_varint;
 use prost::Message;
 
 use super::codec::{call_to_wire, decode_answer, decode_call, AnswerWire, CallWire};
+use super::methods::CALLS_MESSAGE;
 use crate::error::Result;
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{Reply, Request, Timeout};
-use crate::transport::state::config::CALLS_MESSAGE;
 
 /// The first byte of a message that carries the member list.
 const MEMBERS_KEY: u8 = 0x12;

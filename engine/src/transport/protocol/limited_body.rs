@@ -18,9 +18,9 @@ use tokio::time::Sleep;
 use tonic::Status;
 
 use super::message_stream::PREFIX;
+use super::methods::refuse;
 use crate::budget::{CallAccount, CallCharge};
 use crate::error::ErrorCode;
-use crate::transport::state::config::refuse;
 
 /// The number of bytes that a stream may send before its handshake is accepted.
 pub const GREETING: usize = 64 << 10;
@@ -162,7 +162,14 @@ mod tests {
 
     fn code(admitted: Result<(), Status>) -> Option<ErrorCode> {
         ErrorCode::from_i32(
-            admitted.err()?.metadata().get(crate::transport::state::config::REFUSED)?.to_str().ok()?.parse().ok()?,
+            admitted
+                .err()?
+                .metadata()
+                .get(crate::transport::protocol::methods::REFUSED)?
+                .to_str()
+                .ok()?
+                .parse()
+                .ok()?,
         )
     }
 

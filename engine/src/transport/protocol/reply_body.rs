@@ -19,7 +19,8 @@ use tonic::Status;
 use super::envelope::{self, OVERHEAD};
 use super::message_stream::{put_prefix, CHUNK_BYTES, PREFIX};
 use crate::budget::{Account, Budget, CallAccount, SMALL_REPLY_BYTES};
-use crate::transport::server::service::HttpAnswer;
+
+pub type HttpAnswer = http::Response<Body>;
 
 /// One connection's use of the node's budget.
 #[derive(Debug)]

@@ -33,20 +33,19 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::log::SnapshotMeta;
 use crate::request::{Reply, Request, Timeout};
 use crate::snapshots::BackupFile;
-use crate::transport::connection::connect::chain;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
-use crate::transport::peer::snapshot::{blocking, read_chunk, SnapshotSource, CHUNK, SIGN_OF_LIFE};
 use crate::transport::protocol::codec::{error_from_wire, error_to_wire, ErrorWire};
 use crate::transport::protocol::envelope::{Envelope, OVERHEAD};
+use crate::transport::protocol::error_text::chain;
 use crate::transport::protocol::limits;
-use crate::transport::server::service::Inbound;
+use crate::transport::protocol::methods::{BACKUP, CHUNK, KEEPALIVE_INTERVAL, SMALL};
 use crate::transport::state::access::Action;
-use crate::transport::state::config::{BACKUP, SMALL};
+use crate::transport::state::inbound::Inbound;
+use crate::transport::state::shared::MAX_BACKUPS;
 use crate::transport::types::backup_stream::BackupStream;
 use crate::transport::types::incoming::Incoming;
+use crate::transport::types::snapshot_files::{blocking, read_chunk, SnapshotSource};
 
-/// The maximum number of backups that a node sends concurrently.
-pub const MOST: usize = 4;
 /// How many attempts to make if the snapshot is replaced by a newer one before it can be opened.
 const TRIES: usize = 10;
 /// The number of retries while waiting for a leader, and the delay between them.
@@ -121,16 +120,17 @@ async fn send(stream: &mut Inbound, asked: &BackupAsk) -> Result<Result<()>, Sta
     let account = stream.shared.config.budget.account();
     let gate = Gate { shared: Arc::clone(&stream.shared), caller: Arc::clone(&stream.caller), account };
     let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
-        let text = format!("this node is already sending {MOST} backups; use another member, or try again later");
+        let text =
+            format!("this node is already sending {MAX_BACKUPS} backups; use another member, or try again later");
         return Ok(Err(Error::not_done(ErrorCode::Overloaded, text)));
     };
     let limit = asked.timeout_ms.map_or(Timeout::Default, |ms| Timeout::After(Duration::from_millis(ms)));
-    let index = match at_work(stream, committed(&gate, limit)).await? {
+    let index = match with_keepalives(stream, committed(&gate, limit)).await? {
         Ok(index) => index,
         Err(error) => return Ok(Err(error)),
     };
     if !asked.prefers_stream {
-        match at_work(stream, newest(&gate, index, limit)).await? {
+        match with_keepalives(stream, newest(&gate, index, limit)).await? {
             Ok((source, index)) => return send_stored(stream, source, index).await,
             Err(error) if error.code == ErrorCode::SnapshotFailed => {}
             Err(error) => return Ok(Err(error)),
@@ -145,15 +145,15 @@ async fn send_streamed(stream: &mut Inbound, index: u64) -> Result<Result<()>, S
     let _ = stream.shared.incoming.send(Incoming::Backup(request));
     let (mut size, mut crc) = (0u64, 0);
     loop {
-        let Ok(piece) = at_work(stream, timeout(STREAM_PATIENCE, backup.pieces.recv())).await? else {
+        let Ok(piece) = with_keepalives(stream, timeout(STREAM_PATIENCE, backup.pieces.recv())).await? else {
             let text = format!("the node has not provided its state for {STREAM_PATIENCE:?}; use another member");
             return Ok(Err(Error::not_done(ErrorCode::Timeout, text)));
         };
         let Some(piece) = piece else { break };
         (size, crc) = (size.saturating_add(piece.len() as u64), checksum::crc32c_append(crc, &piece));
-        say(stream, part(BackupPartBody::Data(piece))).await?;
+        send_part(stream, part(BackupPartBody::Data(piece))).await?;
     }
-    match at_work(stream, backup.finish()).await? {
+    match with_keepalives(stream, backup.finish()).await? {
         Ok(index) => confirm(stream, index, size, crc).await,
         Err(error) => Ok(Err(error)),
     }
@@ -172,7 +172,7 @@ async fn send_stored(stream: &mut Inbound, source: Arc<dyn SnapshotSource>, inde
         match read.await {
             Ok((0, ..)) => break,
             Ok((read, sum, message)) => {
-                say(stream, message).await?;
+                send_part(stream, message).await?;
                 (offset, crc) = (offset.saturating_add(read as u64), sum);
             }
             Err(error) => return Ok(Err(error)),
@@ -182,13 +182,13 @@ async fn send_stored(stream: &mut Inbound, source: Arc<dyn SnapshotSource>, inde
 }
 
 async fn confirm(stream: &mut Inbound, index: u64, size: u64, crc: u32) -> Result<Result<()>, Status> {
-    say(stream, part(BackupPartBody::Whole(crc))).await?;
-    stream.shared.say(slog::Level::Info, format!("sent a backup up to index {index}, {size} bytes"));
+    send_part(stream, part(BackupPartBody::Whole(crc))).await?;
+    stream.shared.log(slog::Level::Info, format!("sent a backup up to index {index}, {size} bytes"));
     Ok(Ok(()))
 }
 
 /// Sends a message to the client, waiting while the send buffer is full.
-pub(super) async fn say(stream: &mut Inbound, message: Bytes) -> Result<(), Status> {
+pub(super) async fn send_part(stream: &mut Inbound, message: Bytes) -> Result<(), Status> {
     match timeout(stream.shared.config.snapshot_stall, stream.answers.send(Ok(message))).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(Status::aborted("the client disconnected")),
@@ -197,17 +197,17 @@ pub(super) async fn say(stream: &mut Inbound, message: Bytes) -> Result<(), Stat
 }
 
 pub(super) async fn refuse(stream: &mut Inbound, error: &Error) -> Result<(), Status> {
-    say(stream, part(BackupPartBody::Refused(error_to_wire(error)))).await
+    send_part(stream, part(BackupPartBody::Refused(error_to_wire(error)))).await
 }
 
 /// Waits for `work`, sending periodic keepalives to the client.
-pub(super) async fn at_work<T>(stream: &mut Inbound, work: impl Future<Output = T>) -> Result<T, Status> {
+pub(super) async fn with_keepalives<T>(stream: &mut Inbound, work: impl Future<Output = T>) -> Result<T, Status> {
     let mut work = std::pin::pin!(work);
     loop {
         tokio::select! {
             done = &mut work => return Ok(done),
             () = stream.answers.closed() => return Err(Status::aborted("the client disconnected")),
-            () = tokio::time::sleep(SIGN_OF_LIFE) => say(stream, part(BackupPartBody::Working(()))).await?,
+            () = tokio::time::sleep(KEEPALIVE_INTERVAL) => send_part(stream, part(BackupPartBody::Working(()))).await?,
         }
     }
 }
@@ -218,7 +218,7 @@ async fn committed(gate: &Gate, limit: Timeout) -> Result<u64> {
     loop {
         match gate.ask(Request::Read, limit).await {
             Ok(Reply::ReadIndex(index)) => return Ok(index),
-            Ok(_) => return Err(strange()),
+            Ok(_) => return Err(unexpected_reply()),
             Err(error) if error.retryable() && left > 0 => left = left.saturating_sub(1),
             Err(error) => return Err(error),
         }
@@ -229,7 +229,7 @@ async fn committed(gate: &Gate, limit: Timeout) -> Result<u64> {
 /// Opens a local snapshot that includes `index`, and returns it with its own index.
 async fn newest(gate: &Gate, index: u64, limit: Timeout) -> Result<(Arc<dyn SnapshotSource>, u64)> {
     for _ in 0..TRIES {
-        let Reply::Snapshot(info) = gate.ask(Request::Snapshot, limit).await? else { return Err(strange()) };
+        let Reply::Snapshot(info) = gate.ask(Request::Snapshot, limit).await? else { return Err(unexpected_reply()) };
         let (intake, path) = (Arc::clone(&gate.shared.intake), PathBuf::from(&info.path));
         if info.index >= index {
             if let Some(source) = blocking(move || intake.own(&path)).await? {
@@ -242,7 +242,7 @@ async fn newest(gate: &Gate, index: u64, limit: Timeout) -> Result<(Arc<dyn Snap
     Err(Error::not_done(ErrorCode::SnapshotFailed, text))
 }
 
-pub(super) fn strange() -> Error {
+pub(super) fn unexpected_reply() -> Error {
     Error::not_done(ErrorCode::Internal, "unexpected internal reply; please report this")
 }
 

@@ -23,20 +23,19 @@ use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::{Status, Streaming};
 
-use super::client::{changes_nothing, failure, understood, Sent};
+use super::client::Sent;
+use super::connection_event::{Answered, ConnectionEvent, Outcome};
 use super::home_cluster::{ClientLink, NodeCluster};
 use crate::cluster::Uid;
 use crate::error::Result;
 use crate::request::{Reply, Request, Token};
 use crate::sys::locks::lock;
-use crate::transport::connection::connect::Unreachable;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
-use crate::transport::protocol::calls_codec::{
-    decode_answers, decode_members, encode_numbered, encode_withdrawal, MembersWire,
-};
+use crate::transport::protocol::calls_codec::{decode_answers, decode_members, encode_numbered, encode_withdrawal};
 use crate::transport::protocol::codec::MAX_REPLY;
 use crate::transport::protocol::envelope::{Envelope, Parts};
-use crate::transport::state::config::{CALLS, CALLS_MESSAGE, OPEN_CALLS};
+use crate::transport::protocol::methods::{CALLS, CALLS_MESSAGE, OPEN_CALLS};
+use crate::transport::types::unreachable::Unreachable;
 
 /// The overhead of a reply in bytes: its number, the length prefixes and the envelope.
 const AROUND: usize = 64;
@@ -61,46 +60,6 @@ impl Caller {
         match self {
             Caller::Task { sent, .. } => sent.get(),
             Caller::Client { sent, .. } => *sent,
-        }
-    }
-}
-
-/// An event that a connection reports to its client.
-#[derive(Debug)]
-pub enum ConnectionEvent {
-    /// The outcomes of calls that have no task of their own.
-    Answers(Vec<Answered>),
-    /// The member list, as reported by the node at `from`.
-    Members { from: String, members: MembersWire },
-    /// A warning that an address belongs to a different cluster, with advice on fixing it.
-    OtherCluster(String),
-}
-
-/// The outcome of a call that has no task of its own.
-#[derive(Debug)]
-pub struct Answered {
-    pub token: Token,
-    pub outcome: Outcome,
-}
-
-#[derive(Debug)]
-pub enum Outcome {
-    /// The answer, as [`decode_answers`] returns it.
-    Answer(Result<Result<Reply>>),
-    /// The stream ended before the reply arrived.
-    Ended { sent: bool, why: Status },
-}
-
-impl Outcome {
-    pub fn is_sent(&self) -> bool {
-        !matches!(self, Outcome::Ended { sent: false, .. })
-    }
-
-    /// Converts this to the result of `request`, which was sent to `addr`.
-    pub fn of(self, addr: &str, request: &Request) -> Result<Reply> {
-        match self {
-            Outcome::Answer(answer) => understood(request, answer),
-            Outcome::Ended { sent, why } => Err(failure(addr, &why, sent && !changes_nothing(request))),
         }
     }
 }

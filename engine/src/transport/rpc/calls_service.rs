@@ -16,10 +16,10 @@ use crate::protobuf_fields::Malformed;
 use crate::request::{Request, Timeout};
 use crate::transport::protocol::calls_codec::{decode_calls, encode_members, ClientMessage};
 use crate::transport::protocol::envelope::{Open, OVERHEAD};
-use crate::transport::protocol::reply_body::{respond, Framing};
-use crate::transport::server::guard::Accepted;
-use crate::transport::server::service::{refuse_spare, HttpAnswer, TransportShared};
-use crate::transport::state::config::{refuse, CALLS_MESSAGE, OPEN_CALLS};
+use crate::transport::protocol::methods::{refuse, CALLS_MESSAGE, OPEN_CALLS};
+use crate::transport::protocol::reply_body::{respond, Framing, HttpAnswer};
+use crate::transport::state::inbound::{refuse_spare, Accepted};
+use crate::transport::state::shared::TransportShared;
 use crate::transport::types::answer_slot::AnswerSlot;
 use crate::transport::types::answer_stream::{AnswerStream, AnswersBody, NotOpened};
 

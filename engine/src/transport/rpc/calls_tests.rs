@@ -23,11 +23,12 @@ use crate::transport::connection::connect::{connect, DialTimeouts};
 use crate::transport::connection::host_names::HostNames;
 use crate::transport::protocol::calls_codec::encode_numbered;
 use crate::transport::protocol::envelope::Envelope;
-use crate::transport::protocol::reply_body::ClientUsage;
-use crate::transport::server::guard::Accepted;
-use crate::transport::server::service::{HttpAnswer, RaftService, TransportShared};
+use crate::transport::protocol::methods::{CALLS, CALLS_MESSAGE};
+use crate::transport::protocol::reply_body::{ClientUsage, HttpAnswer};
+use crate::transport::server::service::RaftService;
 use crate::transport::state::access::Caller;
-use crate::transport::state::config::{CALLS, CALLS_MESSAGE};
+use crate::transport::state::inbound::Accepted;
+use crate::transport::state::shared::TransportShared;
 use crate::transport::tests::{run, sealed, settings, stranger, Host};
 use crate::transport::*;
 
@@ -79,7 +80,7 @@ impl Service<http::Request<Body>> for Older {
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let caller = Arc::new(Caller { addr: ([127, 0, 0, 1], 7).into(), identity: None });
         let client = ClientUsage::new(&settings(1, "").budget);
-        request.extensions_mut().insert(Some(Accepted { standing: Default::default(), caller, client }));
+        request.extensions_mut().insert(Accepted { standing: Default::default(), caller, client });
         if request.uri().path() == CALLS {
             let unknown = Status::unimplemented("no such method").into_http();
             return Box::pin(std::future::ready(Ok(unknown)));

@@ -15,11 +15,11 @@ use tonic::Status;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
-use crate::transport::connection::connect;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
 use crate::transport::protocol::codec::{decode_answer, encode_call, MAX_REPLY};
 use crate::transport::protocol::envelope::{Envelope, OVERHEAD};
-use crate::transport::state::config::{CALL, REFUSED};
+use crate::transport::protocol::error_text::{chain, of_status};
+use crate::transport::protocol::methods::{CALL, REFUSED};
 
 /// Whether the request was handed to the connection. Once it was, it may or may not have arrived.
 #[derive(Clone, Default)]
@@ -74,7 +74,7 @@ pub async fn ask(
     let message = Some(Bytes::from(encode_call(request, timeout)));
     let failed = |status: Status| failure(addr, &status, sent.get() && !changes_nothing(request));
     let mut grpc = Grpc::new(channel).max_decoding_message_size(MAX_REPLY.saturating_add(OVERHEAD));
-    grpc.ready().await.map_err(|e| failed(Status::unavailable(connect::chain(&e))))?;
+    grpc.ready().await.map_err(|e| failed(Status::unavailable(chain(&e))))?;
     let body = Once { message, sent: sent.clone() };
     let path = PathAndQuery::from_static(CALL);
     let answer = grpc.client_streaming(tonic::Request::new(body), path, Envelope::default()).await.map_err(failed)?;
@@ -104,7 +104,7 @@ pub(in crate::transport) fn failure(addr: &str, status: &Status, doubt: bool) ->
             "the server is not a raftify node, or runs an older version; check the address",
         );
     }
-    let text = format!("the connection to {addr} failed: {}", connect::of_status(status));
+    let text = format!("the connection to {addr} failed: {}", of_status(status));
     if doubt {
         Error::unknown(ErrorCode::ConnectionFailed, text)
     } else {

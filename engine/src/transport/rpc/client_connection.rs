@@ -10,8 +10,8 @@ use super::client::{ask, Sent};
 use super::home_cluster::ClientLink;
 use crate::error::Result;
 use crate::request::{Reply, Request, Token};
-use crate::transport::connection::connect::Unreachable;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
+use crate::transport::types::unreachable::Unreachable;
 
 #[derive(Clone)]
 pub struct ClientConnection {

@@ -8,8 +8,8 @@ use tokio::sync::oneshot;
 use crate::budget::Account;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Timeout};
-use crate::transport::server::service::TransportShared;
 use crate::transport::state::access::{Action, Caller};
+use crate::transport::state::shared::TransportShared;
 use crate::transport::types::answer_slot::{unanswered, AnswerSlot};
 use crate::transport::types::incoming::Incoming;
 

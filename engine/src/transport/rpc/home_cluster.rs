@@ -15,11 +15,11 @@ use http::HeaderValue;
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataMap;
 
-use super::call_stream::ConnectionEvent;
+use super::connection_event::ConnectionEvent;
 use crate::cluster::Uid;
 use crate::error::ErrorCode;
 use crate::sys::locks::lock;
-use crate::transport::connection::connect::Unreachable;
+use crate::transport::types::unreachable::Unreachable;
 
 /// Metadata key on all responses to clients: the cluster's incarnation in hexadecimal, or [`NONE_YET`].
 pub(in crate::transport) const CLUSTER: &str = "raftify-cluster";

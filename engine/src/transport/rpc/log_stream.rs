@@ -15,7 +15,7 @@
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -25,23 +25,21 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-use super::backup::{at_work, part, refuse, say, strange, BackupPartBody, Download, Piece};
+use super::backup::{part, refuse, send_part, unexpected_reply, with_keepalives, BackupPartBody, Download, Piece};
 use super::gate::Gate;
 use super::home_cluster::ClientLink;
 use crate::budget::ResultKind;
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Timeout};
-use crate::sys::locks::lock;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
-use crate::transport::peer::snapshot::CHUNK as PIECE_BYTES;
 use crate::transport::protocol::limits;
-use crate::transport::server::service::Inbound;
+use crate::transport::protocol::methods::{CHUNK as PIECE_BYTES, LOG};
 use crate::transport::state::access::Action;
-use crate::transport::state::config::LOG;
+use crate::transport::state::inbound::Inbound;
+use crate::transport::state::log_cursors::MAX_STREAMS;
 use crate::transport::types::incoming::{ChunkRequest, Confirmed, Incoming};
 
-const MAX_STREAMS: usize = 8;
 /// A stream ends if its client asks for nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// After this time without a confirmed commit index, the client should try another member.
@@ -56,25 +54,6 @@ pub struct LogAsk {
 }
 
 // ---- the node
-
-/// For each open stream, the first index that its client may still need.
-#[derive(Default)]
-pub struct LogCursors(Mutex<Vec<Weak<AtomicU64>>>);
-
-impl LogCursors {
-    /// Adds a cursor, which counts until it is dropped. Returns `None` at the limit.
-    fn open(&self) -> Option<Arc<AtomicU64>> {
-        let mut cursors = lock(&self.0);
-        cursors.retain(|cursor| cursor.strong_count() > 0);
-        let cursor = (cursors.len() < MAX_STREAMS).then(|| Arc::new(AtomicU64::new(u64::MAX)))?;
-        cursors.push(Arc::downgrade(&cursor));
-        Some(cursor)
-    }
-
-    pub fn lowest(&self) -> Option<u64> {
-        lock(&self.0).iter().filter_map(Weak::upgrade).map(|cursor| cursor.load(Ordering::Relaxed)).min()
-    }
-}
 
 /// Answers the requests on a stream that a client has opened.
 pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
@@ -93,16 +72,16 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
         let idle = |_| Status::deadline_exceeded("timed out waiting for a request");
         let Some(message) = timeout(patience, stream.stream.message()).await.map_err(idle)?? else { return Ok(()) };
         let LogAsk { first_index } = limits::decode(&message)?;
-        let chunk = match at_work(stream, next_chunk(&gate, &cursor, first_index)).await? {
+        let chunk = match with_keepalives(stream, next_chunk(&gate, &cursor, first_index)).await? {
             Ok(chunk) => chunk,
             Err(error) => return refuse(stream, &error).await,
         };
         let mut crc = 0;
         for piece in chunk.chunks(PIECE_BYTES) {
             crc = checksum::crc32c_append(crc, piece);
-            say(stream, part(BackupPartBody::Data(chunk.slice_ref(piece)))).await?;
+            send_part(stream, part(BackupPartBody::Data(chunk.slice_ref(piece)))).await?;
         }
-        say(stream, part(BackupPartBody::Whole(crc))).await?;
+        send_part(stream, part(BackupPartBody::Whole(crc))).await?;
         patience = IDLE_TIMEOUT;
     }
 }
@@ -116,7 +95,7 @@ async fn next_chunk(gate: &Gate, cursor: &AtomicU64, first_index: u64) -> Result
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let Reply::ReadIndex(index) = gate.ask(Request::Read, Timeout::After(READ_TIMEOUT)).await? else {
-        return Err(strange());
+        return Err(unexpected_reply());
     };
     let next_index = index.saturating_add(1);
     if first_index > next_index {
@@ -128,7 +107,7 @@ async fn next_chunk(gate: &Gate, cursor: &AtomicU64, first_index: u64) -> Result
     let first_index = if first_index == 0 { next_index } else { first_index };
     // A client that asks where the log ends may still need the entries before that.
     cursor.fetch_min(first_index, Ordering::Relaxed);
-    read_log(gate, first_index, Some(confirmed)).await?.ok_or_else(strange)
+    read_log(gate, first_index, Some(confirmed)).await?.ok_or_else(unexpected_reply)
 }
 
 /// Has the driver make a chunk, and charges it to the client.

@@ -87,7 +87,7 @@ fn refused(gate: &Gate, method: &str) -> Failure {
          migrate the application, see \"Coming from raftify-py\" in the documentation"
     );
     if !gate.shared.refused_raftify_py.swap(true, Ordering::Relaxed) {
-        gate.shared.say(slog::Level::Warning, format!("rejected a raftify-py caller: {text}. This is logged once"));
+        gate.shared.log(slog::Level::Warning, format!("rejected a raftify-py caller: {text}. This is logged once"));
     }
     Failure::unimplemented(text)
 }

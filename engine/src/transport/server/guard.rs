@@ -2,33 +2,37 @@
 //! replies, or when there is no slot for it.
 
 use std::future::Future;
-use std::io;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{ready, Context, Poll};
 use std::time::Duration;
 
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
+use tonic::transport::server::Connected;
 
-use super::service::TransportShared;
+use crate::transport::connection::socket::Socket;
 use crate::transport::protocol::reply_body::ClientUsage;
 use crate::transport::state::access::Caller;
-use crate::transport::state::connection_limiter::{ConnectionSlot, SpareSlot};
+use crate::transport::state::connection_limiter::ConnectionSlot;
+use crate::transport::state::inbound::Accepted;
+use crate::transport::state::shared::TransportShared;
 
 /// Length in bytes of HTTP/2's preface, which a connection must send before anything else.
-pub(in crate::transport) const PREFACE: usize = 24;
+const PREFACE: usize = 24;
 
 /// The delay between a rejection and closing the connection. It lets the rejection reach the client, which then
 /// stops sending on the connection.
-pub(in crate::transport) const LINGER: Duration = Duration::from_secs(1);
+const LINGER: Duration = Duration::from_secs(1);
 
 /// A connection yields to other tasks after reading this many bytes. HTTP/2 would otherwise buffer its whole window
 /// before a call has been charged to the budget, or rejected.
 const TURN_BYTES: usize = 128 << 10;
 
-/// Guards one connection, and closes it by failing a read.
-pub struct Guard {
+/// An accepted connection, which closes itself by failing a read.
+pub struct GuardedSocket {
+    socket: Socket,
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// The deadline for the preface. `None` once it has arrived.
     greeting: Option<Pin<Box<Sleep>>>,
@@ -46,19 +50,12 @@ pub struct Guard {
     read_progress: Option<u64>,
 }
 
-/// The facts about its connection that every request carries.
-#[derive(Clone)]
-pub struct Accepted {
-    pub standing: SpareSlot,
-    pub caller: Arc<Caller>,
-    pub client: Arc<ClientUsage>,
-}
-
-impl Guard {
-    pub(in crate::transport) fn new(shared: &TransportShared, slot: ConnectionSlot, caller: Caller) -> Self {
+impl GuardedSocket {
+    pub fn new(socket: Socket, shared: &TransportShared, slot: ConnectionSlot, caller: Caller) -> Self {
         let mut stop = shared.stop.clone();
         let patience = shared.config.hello_timeout;
-        Guard {
+        GuardedSocket {
+            socket,
             stopped: Box::pin(async move {
                 let _ = stop.wait_for(|stop| *stop).await;
             }),
@@ -75,16 +72,8 @@ impl Guard {
         }
     }
 
-    pub fn accepted(&self) -> Accepted {
-        Accepted {
-            standing: self.slot.standing.clone(),
-            caller: Arc::clone(&self.caller),
-            client: Arc::clone(&self.client),
-        }
-    }
-
     /// Checks the connection before a read. An error ends the connection.
-    pub fn before_read(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn before_read(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.stopped.as_mut().poll(cx).is_ready() {
             // A finished future must not be polled again. Replace it with a ready one, so that later reads also
             // fail.
@@ -116,7 +105,7 @@ impl Guard {
     }
 
     /// Yields once if the connection has used up its turn.
-    pub fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.read_in_turn < TURN_BYTES {
             return Poll::Ready(());
         }
@@ -126,7 +115,7 @@ impl Guard {
     }
 
     /// Records that `bytes` bytes were read. An error ends the connection.
-    pub fn after_read(&mut self, cx: &mut Context<'_>, bytes: usize) -> io::Result<()> {
+    fn after_read(&mut self, cx: &mut Context<'_>, bytes: usize) -> io::Result<()> {
         self.read_in_turn = if bytes == 0 { 0 } else { self.read_in_turn.saturating_add(bytes) };
         if self.greeting.is_some() {
             self.read = self.read.saturating_add(bytes);
@@ -137,5 +126,55 @@ impl Guard {
             }
         }
         Ok(())
+    }
+}
+
+impl Connected for GuardedSocket {
+    type ConnectInfo = Accepted;
+
+    fn connect_info(&self) -> Accepted {
+        Accepted {
+            standing: self.slot.standing.clone(),
+            caller: Arc::clone(&self.caller),
+            client: Arc::clone(&self.client),
+        }
+    }
+}
+
+impl AsyncRead for GuardedSocket {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.before_read(cx)?;
+        ready!(self.poll_turn(cx));
+
+        let before = buf.filled().len();
+        let polled = Pin::new(&mut self.socket).poll_read(cx, buf);
+        self.after_read(cx, buf.filled().len().saturating_sub(before))?;
+        polled
+    }
+}
+
+impl AsyncWrite for GuardedSocket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_write(cx, data)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_write_vectored(cx, data)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
     }
 }

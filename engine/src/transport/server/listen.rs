@@ -13,14 +13,15 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Server;
 
-use super::guard::Guard;
-use super::service::{RaftService, TransportShared};
+use super::guard::GuardedSocket;
+use super::service::RaftService;
 use crate::sys::descriptors::Inherited;
 use crate::tasks::TaskOutcome;
 use crate::transport::connection::socket::Socket;
 use crate::transport::connection::tcp::Tcp;
 use crate::transport::state::access::Caller;
 use crate::transport::state::connection_limiter::{full, ConnectionLimiter, ConnectionSlot};
+use crate::transport::state::shared::TransportShared;
 use crate::transport::tls::reason::{handshake, Side};
 
 /// The maximum number of concurrent streams per connection. Each unary `Call` uses one.
@@ -66,7 +67,7 @@ async fn accept(
     shared: Arc<TransportShared>,
     listener: TcpListener,
     limiter: Arc<ConnectionLimiter>,
-    connections: mpsc::Sender<io::Result<Socket>>,
+    connections: mpsc::Sender<io::Result<GuardedSocket>>,
 ) {
     let mut stop = shared.stop.clone();
     // This is dropped before the listener, because the listener was created first.
@@ -94,7 +95,7 @@ async fn accept(
             }
         };
         let Some(slot) = limiter.slot(from) else {
-            shared.turn_away(from, full(shared.config.max_connections));
+            shared.log_rejected_connection(from, full(shared.config.max_connections));
             continue;
         };
         let _ = tcp.set_nodelay(true);
@@ -103,12 +104,12 @@ async fn accept(
             let (shared, connections) = (Arc::clone(&shared), connections.clone());
             tokio::spawn(async move {
                 if let Err(reason) = secure(&shared, tcp, from, slot, connections).await {
-                    shared.turn_away(from, reason);
+                    shared.log_rejected_connection(from, reason);
                 }
             });
             continue;
         }
-        let io = Socket::plain(tcp).guarded(Guard::new(&shared, slot, Caller { addr: from, identity: None }));
+        let io = GuardedSocket::new(Socket::plain(tcp), &shared, slot, Caller { addr: from, identity: None });
         if connections.send(Ok(io)).await.is_err() {
             return;
         }
@@ -121,13 +122,13 @@ async fn secure(
     tcp: Tcp,
     from: SocketAddr,
     slot: ConnectionSlot,
-    connections: mpsc::Sender<io::Result<Socket>>,
+    connections: mpsc::Sender<io::Result<GuardedSocket>>,
 ) -> Result<(), String> {
     let mut stop = shared.stop.clone();
     let patience = shared.config.hello_timeout;
     let own = shared.config.tls.as_ref().map(|tls| tls.cert_path());
     let shake_hands = async {
-        let Some(config) = shared.taking().await else { return Ok(None) };
+        let Some(config) = shared.server_config().await else { return Ok(None) };
         match timeout(patience, TlsAcceptor::from(config).accept(tcp)).await {
             Ok(Ok(stream)) => Ok(Some(stream)),
             // A caller that disconnects before the handshake was only checking whether the port is open.
@@ -141,7 +142,7 @@ async fn secure(
     };
     if let Some((stream, tls)) = stream.zip(shared.config.tls.as_ref()) {
         let caller = Caller { addr: from, identity: Some(tls.identify(stream.get_ref().1.peer_certificates())) };
-        let _ = connections.send(Ok(Socket::secured(stream).guarded(Guard::new(shared, slot, caller)))).await;
+        let _ = connections.send(Ok(GuardedSocket::new(Socket::secured(stream), shared, slot, caller))).await;
     }
     Ok(())
 }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use super::shared::TransportShared;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{MemberChange, Request};
-use crate::transport::server::service::TransportShared;
 use crate::transport::tls::identity::Identity;
 use crate::transport::tls::roles::Role;
 
@@ -100,7 +100,7 @@ impl Caller {
             if let Some(arguments) = action.arguments() {
                 line.extend(": ".chars().chain(arguments.chars().take(MAX_LOGGED)));
             }
-            shared.say(slog::Level::Info, line);
+            shared.log(slog::Level::Info, line);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The transport's settings and limits, and the names of its gRPC service and methods.
+//! The transport's settings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,30 +9,8 @@ use rustix::process::{getrlimit, Resource};
 use crate::budget::{Budget, Limits};
 use crate::cluster::NodeId;
 use crate::config::Config;
-use crate::error::ErrorCode;
+use crate::transport::connection::connect::DialTimeouts;
 use crate::transport::tls::Tls;
-use crate::wire::StreamKind;
-
-/// One of the two streams that carry messages to a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Lane {
-    /// Heartbeats, votes and answers. They are small, and never wait behind a large append (S18,
-    /// bounded send queues).
-    Control,
-    /// Appends and forwarded proposals.
-    Bulk,
-}
-
-impl Lane {
-    pub const ALL: [Lane; 2] = [Lane::Control, Lane::Bulk];
-
-    pub(in crate::transport) fn kind(self) -> StreamKind {
-        match self {
-            Lane::Control => StreamKind::Control,
-            Lane::Bulk => StreamKind::Bulk,
-        }
-    }
-}
 
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
@@ -105,34 +83,8 @@ pub(in crate::transport) const MAX_CONNECTIONS: usize = 1024;
 /// Lower limit on the accepted connections; with fewer, peers would be kept out.
 pub(in crate::transport) const MIN_CONNECTIONS: usize = 16;
 
-/// HTTP paths of the gRPC service's methods.
-pub(in crate::transport) const PEER: &str = "/raftify.v1.Raft/Peer";
-pub(in crate::transport) const SNAPSHOT: &str = "/raftify.v1.Raft/Snapshot";
-pub(in crate::transport) const CALL: &str = "/raftify.v1.Raft/Call";
-pub(in crate::transport) const CALLS: &str = "/raftify.v1.Raft/Calls";
-pub(in crate::transport) const BACKUP: &str = "/raftify.v1.Raft/Backup";
-pub(in crate::transport) const LOG: &str = "/raftify.v1.Raft/Log";
-
-/// Metadata key on a failed call. Its value is the [`ErrorCode`] of a request that was rejected before it reached
-/// the driver.
-pub(in crate::transport) const REFUSED: &str = "raftify-refused";
-
-/// Size limit, in bytes, of all messages except frames, calls and answers to calls.
-pub(in crate::transport) const SMALL: usize = 1 << 20;
-
-/// Size limit, in bytes, of one `Calls` message. Larger calls use the `Call` method, which reserves budget before
-/// it allocates memory.
-pub(in crate::transport) const CALLS_MESSAGE: usize = 64 << 10;
-
-/// Maximum number of in-flight calls per connection.
-pub(in crate::transport) const OPEN_CALLS: usize = 4096;
-
-/// Limit in bytes of the control lane's queue, on each side.
-pub(in crate::transport) const CONTROL_BYTES: usize = 8 << 20;
-
-/// Returns the status for a call that was rejected before it reached the driver.
-pub(in crate::transport) fn refuse(code: ErrorCode, message: &str) -> tonic::Status {
-    let mut status = tonic::Status::failed_precondition(message);
-    status.metadata_mut().insert(REFUSED, (code as i32).into());
-    status
+impl From<&TransportConfig> for DialTimeouts {
+    fn from(config: &TransportConfig) -> Self {
+        DialTimeouts { connect: config.connect_timeout, keepalive: config.keepalive }
+    }
 }

@@ -1,18 +1,11 @@
-//! Reports when a node's certificate expires, and warns in the log before it does.
-
-use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+//! When a certificate expires, and when its renewal is due.
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::parse_x509_certificate;
 
-use crate::transport::server::service::TransportShared;
-
 const HOUR_S: u64 = 60 * 60;
 const DAY_S: u64 = 24 * HOUR_S;
 const MAX_WARNING_S: u64 = 30 * DAY_S;
-/// A node that makes no new connections notices renewed files only through this check.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The end of one certificate's validity, in seconds since 1970.
 #[derive(Clone, Copy, Debug)]
@@ -38,29 +31,8 @@ impl Expiry {
     }
 }
 
-/// Runs until the node stops, and logs at most one warning for each number of days left.
-pub(in crate::transport) async fn watch(shared: Arc<TransportShared>) {
-    let Some(tls) = &shared.config.tls else { return };
-    let mut stop = shared.stop.clone();
-    let mut warned = None;
-    shared.report_expiry();
-    loop {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        let warning = warning(&tls.expiries(), now);
-        if let Some(text) = warning.as_ref().filter(|_| warning != warned) {
-            let path = tls.files.cert.display();
-            let message = format!("the certificate {path} {text}; renew it, because new connections fail without it");
-            shared.say(slog::Level::Warning, message);
-        }
-        warned = warning;
-        tokio::select! {
-            () = tokio::time::sleep(CHECK_INTERVAL) => drop(shared.taking().await),
-            () = async { drop(stop.wait_for(|stop| *stop).await) } => return,
-        }
-    }
-}
-
-fn warning(chain: &[Expiry], now: u64) -> Option<String> {
+/// Describes the certificate that expires first, among those whose renewal is due.
+pub fn warning(chain: &[Expiry], now: u64) -> Option<String> {
     let due = chain.iter().enumerate().filter(|(_, one)| one.renewal_due <= now);
     let (position, first) = due.min_by_key(|(_, one)| one.expires)?;
     let when = match first.expires.checked_sub(now) {

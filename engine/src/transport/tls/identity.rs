@@ -7,10 +7,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
-use super::roles::{resembles_role, Role, Roles, ROLE_SCHEME};
-
-/// The longest text from a certificate that is shown in a message, in characters.
-const MAX_SHOWN: usize = 128;
+use super::roles::{resembles_role, shortened, Role, Roles, ROLE_SCHEME};
 
 /// The owner of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,10 +63,6 @@ fn name_of(certificate: &X509Certificate<'_>) -> String {
 
 fn uris<'a>(names: &[GeneralName<'a>]) -> Vec<&'a str> {
     names.iter().filter_map(|name| if let GeneralName::URI(uri) = name { Some(*uri) } else { None }).collect()
-}
-
-pub(super) fn shortened(text: &str) -> String {
-    text.chars().take(MAX_SHOWN).collect()
 }
 
 #[cfg(test)]

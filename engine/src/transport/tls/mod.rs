@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 
-use super::connection::connect::Unreachable;
+use super::types::unreachable::Unreachable;
 use crate::address;
 use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};
@@ -222,7 +222,7 @@ impl Tls {
         lock(&self.present).loaded.expiries.clone()
     }
 
-    pub async fn taking(self: &Arc<Self>) -> (Arc<ServerConfig>, Option<News>) {
+    pub async fn server_config(self: &Arc<Self>) -> (Arc<ServerConfig>, Option<News>) {
         let (loaded, news) = self.current().await;
         (loaded.server, news)
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::identity::shortened;
 use crate::config::TlsFiles;
 use crate::error::{Error, Result};
 
@@ -106,6 +105,13 @@ fn spiffe_id(uri: &str) -> Option<String> {
 pub(super) fn resembles_role(uri: &str) -> bool {
     let letters: String = uri.chars().filter(char::is_ascii_alphabetic).collect();
     letters.strip_prefix("urn").unwrap_or(&letters).starts_with("raftifyrole")
+}
+
+/// The longest text from a certificate that is shown in a message, in characters.
+const MAX_SHOWN: usize = 128;
+
+pub(super) fn shortened(text: &str) -> String {
+    text.chars().take(MAX_SHOWN).collect()
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::error::Result;
 use crate::request::Reply;
 use crate::sys::locks::lock;
 use crate::transport::protocol::encoded_answer::EncodedAnswer;
-use crate::transport::state::config::OPEN_CALLS;
+use crate::transport::protocol::methods::OPEN_CALLS;
 
 /// The target message size in bytes. A message is larger only if it holds a single larger reply.
 const FILLED: usize = 256 << 10;

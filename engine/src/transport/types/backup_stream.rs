@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::snapshots::Stream;
-use crate::transport::peer::snapshot::CHUNK;
+use crate::transport::protocol::methods::CHUNK;
 
 const BUFFERED_PIECES: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -4,14 +4,14 @@ use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
 use super::answer_slot::AnswerSlot;
 use super::backup_stream::BackupRequest;
+use super::lane::Lane;
 use super::outgoing::Outgoing;
+use super::unreachable::Unreachable;
 use crate::budget::FrameCharge;
 use crate::cluster::NodeId;
 use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
 use crate::tasks::TaskOutcome;
-use crate::transport::connection::connect::Unreachable;
-use crate::transport::state::config::Lane;
 use crate::wire::{Hello, Item, SnapshotHeader, Welcome};
 
 /// Counts a received frame against its lane's limit and the node's budget, until it is dropped. Holding permits applies

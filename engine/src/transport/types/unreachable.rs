@@ -1,0 +1,27 @@
+//! The error for a failed connection attempt.
+
+use crate::error::ErrorCode;
+
+/// Why a node is unreachable, or is not the intended node. The code is `Tls`, `ClusterMismatch` or
+/// `ConnectionFailed`. No request was sent.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct Unreachable {
+    pub code: ErrorCode,
+    pub reason: String,
+    /// Whether the host refused the TCP connection, as it does when no process listens on the port. If it has several
+    /// addresses, the one that accepted the last connection decides.
+    pub refused: bool,
+}
+
+impl From<String> for Unreachable {
+    fn from(reason: String) -> Self {
+        Unreachable { code: ErrorCode::ConnectionFailed, reason, refused: false }
+    }
+}
+
+impl From<&str> for Unreachable {
+    fn from(reason: &str) -> Self {
+        reason.to_owned().into()
+    }
+}
