@@ -283,6 +283,18 @@ fn s43_a_member_gets_a_snapshot_only_if_that_is_much_smaller_than_the_missing_lo
 }
 
 #[test]
+fn s30_a_returning_member_reports_a_long_backlog_until_it_has_caught_up() {
+    for (missed, is_long) in [(100, false), (3000, true)] {
+        let mut world = with_absent_member(1, missed);
+        world.start(3);
+        assert_eq!(world.run_until_so(SECOND, |w| core(w, 3).is_catching_up()), is_long);
+
+        world.done(3, 1);
+        assert!((1..=3).all(|id| !core(&world, id).is_catching_up()));
+    }
+}
+
+#[test]
 fn s43_a_new_leader_also_sends_the_cheaper_snapshot() {
     let mut world = with_absent_member(1, 1000);
     ask(&mut world, 2, Request::Snapshot).unwrap();

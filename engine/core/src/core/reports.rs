@@ -1,4 +1,4 @@
-//! Builds this node's [`MemberReport`] from the state of the features, and receives those of the other members.
+//! Builds this node's [`MemberReport`] from the state of the features, and receives the other members' reports.
 
 use super::Core;
 use crate::compatibility::needs_switch;
@@ -16,6 +16,12 @@ impl Core {
                 self.transfers.abort_transfer_to(&mut self.consensus, from);
             }
         }
+    }
+
+    /// Whether this follower has yet to apply a long backlog from its absence, so that calls are faster on another
+    /// member (S30, snapshot pauses).
+    pub fn is_catching_up(&self) -> bool {
+        !self.is_leader() && self.peers.was_far_ahead(self.applied())
     }
 
     /// Whether a stop is waiting for reports, so that they should not wait for the next tick.

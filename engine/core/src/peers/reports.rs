@@ -19,11 +19,17 @@ pub(super) struct Reports {
     /// The last report on the current stream to each member, without its sequence number, and when it was sent.
     sent: BTreeMap<NodeId, (MemberReport, Micros)>,
     sequence: u64,
+    /// The applied index in each member's first report since it connected.
+    applied_at_connection: BTreeMap<NodeId, u64>,
 }
 
 impl Reports {
-    pub fn stream_changed(&mut self, peer: NodeId) {
+    pub fn stream_changed(&mut self, peer: NodeId, is_connected: bool) {
         self.sent.remove(&peer);
+        // The member's stream, and with it the first report, can be up before this node's.
+        if !is_connected {
+            self.applied_at_connection.remove(&peer);
+        }
     }
 }
 
@@ -39,6 +45,7 @@ impl PeerTable {
         let is_of_other_start = self.is_connected(from) && self.report(from).is_some_and(|it| it.start != report.start);
         if !is_of_other_start && !self.reports.received.get(&from).is_some_and(is_outdated) {
             self.reports.received.insert(from, report);
+            self.reports.applied_at_connection.entry(from).or_insert(report.applied_index);
         }
         self.reports.received.retain(|id, _| local.cluster.member(*id).is_some());
     }
@@ -64,6 +71,13 @@ impl PeerTable {
             self.reports.sequence = self.reports.sequence.saturating_add(1);
             out.send(to, PeerMessage::MemberReport(MemberReport { sequence: self.reports.sequence, ..report }));
         }
+    }
+
+    /// Whether a member was far ahead of `applied_index` when it connected. Its later reports do not count, because
+    /// under load every node is briefly that far behind another.
+    pub(crate) fn was_far_ahead(&self, applied_index: u64) -> bool {
+        let is_far_ahead = |theirs: &u64| theirs.saturating_sub(applied_index) > MAX_MISSING_ENTRIES;
+        self.reports.applied_at_connection.values().any(is_far_ahead)
     }
 
     /// Whether a member has begun a graceful stop, and has not restarted since.

@@ -188,7 +188,7 @@ impl PeerTable {
     }
 
     pub fn set_connected(&mut self, id: NodeId, connected: bool) {
-        self.reports.stream_changed(id);
+        self.reports.stream_changed(id, connected);
         if let Some(info) = self.infos.get_mut(&id) {
             info.connected = connected;
         }

@@ -192,7 +192,10 @@ impl Driver {
         if let Some(took) = self.commit_timer.look(&at, self.options.node_id, now) {
             self.shared.durations.commit.observe(took);
         }
-        let is_paused = self.options.config.machine_paused || self.core.disk.is_behind() || self.core.is_stopping();
+        let is_paused = self.options.config.machine_paused
+            || self.core.disk.is_behind()
+            || self.core.is_stopping()
+            || self.core.is_catching_up();
         self.status_due |= self.pause.update(is_paused, at.commit, at.applied);
         let mut status = lock(&self.shared.status);
         let cluster = self.core.incarnation();
