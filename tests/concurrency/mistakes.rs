@@ -133,10 +133,10 @@ pub const MISTAKES: [Mistake; 19] = [
         )],
     },
     Mistake {
-        name: "last_look_with_the_door_open",
+        name: "last_look_with_the_inbox_open",
         file: "engine/src/node/inbox.rs",
         changes: &[
-            ("    door.close();\n    inputs.close();\n", ""),
+            ("    state.close();\n    inputs.close();\n", ""),
             ("while let Some(input) = inputs.recv().await {", "while let Ok(input) = inputs.try_recv() {"),
         ],
     },

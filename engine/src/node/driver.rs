@@ -60,7 +60,7 @@ pub(super) struct Parts {
     pub options: NodeOptions,
     pub opened: Opened,
     pub inbox: mpsc::UnboundedSender<Input>,
-    pub outbox: mpsc::UnboundedReceiver<Input>,
+    pub inbox_receiver: mpsc::UnboundedReceiver<Input>,
     pub shared: Arc<NodeShared>,
     pub sink: Arc<dyn Sink>,
 }
@@ -100,7 +100,7 @@ struct Driver {
     /// Failures to report to the core before it is polled again.
     feedback: Vec<Feedback>,
     /// Tokens of the input that is being handled. The core may not know them yet if it panics.
-    at_hand: Vec<Token>,
+    current_tokens: Vec<Token>,
     /// Completions that the core has returned and the sink has not received yet.
     undelivered: Vec<Completion>,
     /// Events withheld because the state has diverged. The application receives them only after the divergence is
@@ -142,11 +142,11 @@ enum Feedback {
 pub(super) async fn run(parts: Parts, tell: std::sync::mpsc::Sender<Result<()>>) {
     let shared = Arc::clone(&parts.shared);
     match Driver::start(parts).await {
-        Ok((driver, outbox, incoming)) => {
+        Ok((driver, inbox_receiver, incoming)) => {
             // The send fails only if the starting thread has given up. The node then runs until it
             // is closed.
             let _ = tell.send(Ok(()));
-            if let Some(still_running) = driver.drive(outbox, incoming).await {
+            if let Some(still_running) = driver.drive(inbox_receiver, incoming).await {
                 // The sink's `closed` has been called, but `wait_closed` also promises that the
                 // directory is free.
                 still_running.await;
@@ -176,7 +176,7 @@ impl Driver {
     async fn start(
         parts: Parts,
     ) -> Result<(Driver, mpsc::UnboundedReceiver<Input>, mpsc::UnboundedReceiver<Incoming>)> {
-        let Parts { options, opened, inbox, outbox, shared, sink } = parts;
+        let Parts { options, opened, inbox, inbox_receiver, shared, sink } = parts;
         let notice = peers_notice(&options, &opened);
         let (net, incoming) = mpsc::unbounded_channel();
         let config = TransportConfig {
@@ -259,7 +259,7 @@ impl Driver {
             tls: opened.tls,
             lock: opened.lock,
             feedback: Vec::new(),
-            at_hand: Vec::new(),
+            current_tokens: Vec::new(),
             undelivered: Vec::new(),
             held_back: None,
             status_due: true,
@@ -303,7 +303,7 @@ impl Driver {
             driver.core.report_replaced_state(state);
         }
         driver.turn(|_| {});
-        Ok((driver, outbox, incoming))
+        Ok((driver, inbox_receiver, incoming))
     }
 
     fn log(&self, level: slog::Level, target: &'static str, message: impl FnOnce() -> String) {
@@ -316,7 +316,7 @@ impl Driver {
 
     async fn drive(
         mut self,
-        mut outbox: mpsc::UnboundedReceiver<Input>,
+        mut inbox_receiver: mpsc::UnboundedReceiver<Input>,
         mut incoming: mpsc::UnboundedReceiver<Incoming>,
     ) -> Option<StillRunning> {
         let mut inputs = Vec::new();
@@ -331,7 +331,7 @@ impl Driver {
                 let wake = self.core.next_deadline().map_or(self.next_tick, |at| self.next_tick.min(self.instant(at)));
                 alarm.as_mut().reset(wake);
                 tokio::select! {
-                    _ = outbox.recv_many(&mut inputs, TURN_INPUTS) => {}
+                    _ = inbox_receiver.recv_many(&mut inputs, TURN_INPUTS) => {}
                     _ = incoming.recv_many(&mut frames, TURN_FRAMES) => {}
                     () = &mut alarm => {}
                 }
@@ -339,7 +339,7 @@ impl Driver {
             // The whole inbox is handled first, then raft's Ready is taken once (rule F1, one
             // driver).
             while inputs.len() < TURN_INPUTS {
-                let Ok(input) = outbox.try_recv() else { break };
+                let Ok(input) = inbox_receiver.try_recv() else { break };
                 inputs.push(input);
             }
             while frames.len() < TURN_FRAMES {
@@ -353,11 +353,11 @@ impl Driver {
                     driver.receive(frame, &mut permits);
                 }
                 for input in unseen.by_ref() {
-                    driver.at_hand.clear();
-                    input.tokens(&mut driver.at_hand);
+                    driver.current_tokens.clear();
+                    input.tokens(&mut driver.current_tokens);
                     driver.input(input);
                 }
-                driver.at_hand.clear();
+                driver.current_tokens.clear();
                 driver.tick();
                 driver.consider_end();
             });
@@ -368,7 +368,7 @@ impl Driver {
             // Inputs are left over only if the turn panicked.
             left.extend(unseen);
         }
-        self.end(left, outbox).await
+        self.end(left, inbox_receiver).await
     }
 
     fn now(&self) -> Micros {
@@ -425,7 +425,7 @@ impl Driver {
             // Tokens of the current input that the core had not taken yet: each must complete
             // exactly once, and whether it was carried out is unknown.
             let told: HashSet<Token> = completions.iter().map(|completion| completion.token).collect();
-            for token in std::mem::take(&mut self.at_hand).into_iter().filter(|token| !told.contains(token)) {
+            for token in std::mem::take(&mut self.current_tokens).into_iter().filter(|token| !told.contains(token)) {
                 completions.push(Completion { token, result: Err(error.clone()) });
             }
             self.complete(completions);
@@ -500,7 +500,7 @@ impl Driver {
             BeforeClose::Transfer => Instant::now() + patience,
             BeforeClose::Nothing => Instant::now(),
         };
-        self.shared.door.close();
+        self.shared.inbox_state.close();
         (self.draining, self.retiring) = (None, Some((until, rest.saturating_sub(began.elapsed()))));
     }
 
@@ -618,7 +618,7 @@ impl Driver {
 
     /// Shuts the node down: completes all pending requests, waits for the disk until the deadline, and releases the
     /// port. Returns a future for any threads that missed the deadline and still hold the directory.
-    async fn end(mut self, unseen: Vec<Input>, outbox: mpsc::UnboundedReceiver<Input>) -> Option<StillRunning> {
+    async fn end(mut self, unseen: Vec<Input>, inbox_receiver: mpsc::UnboundedReceiver<Input>) -> Option<StillRunning> {
         let (mut why, patience) = self.stop.take().unwrap_or((Ok(()), Duration::ZERO));
         if let (Some(events), Err(error)) = (self.held_back.take(), &mut why) {
             let log_dir = self.directory.join(LOG_DIR);
@@ -633,7 +633,7 @@ impl Driver {
         for task in self.joins.values() {
             task.abort();
         }
-        let late = last(unseen, outbox, &self.shared.door).await;
+        let late = last(unseen, inbox_receiver, &self.shared.inbox_state).await;
         let ended = catch_unwind(AssertUnwindSafe(|| {
             let actions = self.core.poll();
             self.complete(actions.completions);

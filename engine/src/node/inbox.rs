@@ -128,7 +128,7 @@ pub(crate) struct Bounds {
 
 /// The state of the inbox that the handles and the driver share.
 #[derive(Default)]
-pub(crate) struct Door {
+pub(crate) struct InboxState {
     /// The number of requests that the driver has not seen yet, and the bytes of their commands.
     queued: AtomicU64,
     queued_bytes: AtomicU64,
@@ -137,7 +137,7 @@ pub(crate) struct Door {
     in_transaction: AtomicBool,
 }
 
-impl Door {
+impl InboxState {
     pub(crate) fn queued_bytes(&self) -> u64 {
         self.queued_bytes.load(Ordering::Acquire)
     }
@@ -161,18 +161,18 @@ pub(super) fn closed() -> Error {
 /// The handles' end of the queue. Any thread may use it.
 pub(crate) struct Inbox {
     inputs: mpsc::UnboundedSender<Input>,
-    door: Arc<Door>,
+    state: Arc<InboxState>,
     bounds: Bounds,
 }
 
 impl Inbox {
-    pub(crate) fn new(inputs: mpsc::UnboundedSender<Input>, door: Arc<Door>, bounds: Bounds) -> Self {
-        Inbox { inputs, door, bounds }
+    pub(crate) fn new(inputs: mpsc::UnboundedSender<Input>, state: Arc<InboxState>, bounds: Bounds) -> Self {
+        Inbox { inputs, state, bounds }
     }
 
     pub(crate) fn send(&self, input: Input) -> Result<()> {
         if let Input::Answer(MachineAnswer::Prepared { in_transaction, .. }) = &input {
-            self.door.in_transaction.store(*in_transaction, Ordering::Release);
+            self.state.in_transaction.store(*in_transaction, Ordering::Release);
         }
         // A closing node still accepts its state machine's answers, so that the proposer learns the outcome
         // of an applied command.
@@ -185,7 +185,7 @@ impl Inbox {
                 | Input::SnapshotWhole { .. }
                 | Input::SnapshotDone { .. }
         );
-        if self.door.closing.load(Ordering::Acquire) && !answer {
+        if self.state.closing.load(Ordering::Acquire) && !answer {
             return Err(closed());
         }
         self.inputs.send(input).map_err(|_| closed())
@@ -194,10 +194,10 @@ impl Inbox {
     /// Accepts one input that holds `requests` requests of `bytes` bytes. Fails immediately if that would
     /// exceed the limits (rule F4, bounded queues).
     pub(crate) fn submit(&self, input: Input, requests: u64, bytes: u64) -> Result<()> {
-        let queued = self.door.queued.fetch_add(requests, Ordering::AcqRel).saturating_add(requests);
-        let queued_bytes = self.door.queued_bytes.fetch_add(bytes, Ordering::AcqRel).saturating_add(bytes);
+        let queued = self.state.queued.fetch_add(requests, Ordering::AcqRel).saturating_add(requests);
+        let queued_bytes = self.state.queued_bytes.fetch_add(bytes, Ordering::AcqRel).saturating_add(bytes);
         if queued > self.bounds.requests.max(requests) || queued_bytes > self.bounds.bytes.max(bytes) {
-            self.door.taken(requests, bytes);
+            self.state.taken(requests, bytes);
             return Err(Error::not_done(
                 ErrorCode::Overloaded,
                 format!(
@@ -206,16 +206,16 @@ impl Inbox {
                 ),
             ));
         }
-        self.send(input).inspect_err(|_| self.door.taken(requests, bytes))
+        self.send(input).inspect_err(|_| self.state.taken(requests, bytes))
     }
 
     /// Asks the driver to shut down the node.
     pub(crate) fn close(&self, timeout: Duration) {
         // The send fails only if the node has already stopped.
         let _ = self.send(Input::Close(timeout));
-        // The open transaction may be this node's own. The driver closes the door once it has drained.
-        if !self.door.in_transaction.load(Ordering::Acquire) {
-            self.door.close();
+        // The open transaction may be this node's own. The driver closes the inbox once it has drained.
+        if !self.state.in_transaction.load(Ordering::Acquire) {
+            self.state.close();
         }
     }
 }
@@ -225,9 +225,9 @@ impl Inbox {
 pub(crate) async fn last(
     unseen: Vec<Input>,
     mut inputs: mpsc::UnboundedReceiver<Input>,
-    door: &Door,
+    state: &InboxState,
 ) -> Vec<Completion> {
-    door.close();
+    state.close();
     inputs.close();
     let mut late = Vec::new();
     unseen.iter().for_each(|input| input.tokens(&mut late));

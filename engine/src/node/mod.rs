@@ -75,11 +75,12 @@ impl Node {
     }
 
     fn start_with(runtime: &Runtime, opened: Opened, options: NodeOptions, sink: Arc<dyn Sink>) -> Result<Node> {
-        let (inbox, outbox) = mpsc::unbounded_channel();
+        let (inbox, inbox_receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(NodeShared::new(&options, &opened, inbox.clone()));
         let (config, held_index) = (options.config.clone(), opened.log.last_index);
         let (tell, told) = std::sync::mpsc::channel();
-        let parts = driver::Parts { options, opened, inbox: inbox.clone(), outbox, shared: Arc::clone(&shared), sink };
+        let parts =
+            driver::Parts { options, opened, inbox: inbox.clone(), inbox_receiver, shared: Arc::clone(&shared), sink };
         runtime.spawn(driver::run(parts, tell))?;
         match told.recv() {
             Ok(started) => started?,
@@ -88,7 +89,7 @@ impl Node {
             }
         }
         let bounds = Bounds { requests: config.max_pending_proposals, bytes: config.max_pending_bytes };
-        let inbox = Inbox::new(inbox, Arc::clone(&shared.door), bounds);
+        let inbox = Inbox::new(inbox, Arc::clone(&shared.inbox_state), bounds);
         Ok(Node(Arc::new(Inner { inbox, shared, config, held_index, pid: std::process::id() })))
     }
 
@@ -113,7 +114,7 @@ impl Node {
 
     fn submit_input(&self, input: Input, requests: u64, bytes: u64) -> Result<()> {
         self.check_process()?;
-        self.0.shared.budget.check_local(self.0.shared.door.queued_bytes(), bytes)?;
+        self.0.shared.budget.check_local(self.0.shared.inbox_state.queued_bytes(), bytes)?;
         self.0.inbox.submit(input, requests, bytes)
     }
 

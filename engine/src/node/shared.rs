@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use tokio::sync::mpsc;
 
 use super::durations::Histograms;
-use super::inbox::{Door, Input};
+use super::inbox::{InboxState, Input};
 use super::open::Opened;
 use super::options::NodeOptions;
 use super::snapshot_io::SnapshotFiles;
@@ -17,7 +17,7 @@ pub(crate) struct NodeShared {
     pub status: Mutex<Status>,
     pub durations: Arc<Histograms>,
     pub files: SnapshotFiles,
-    pub door: Arc<Door>,
+    pub inbox_state: Arc<InboxState>,
     pub budget: Budget,
     pub ended: Mutex<bool>,
     pub end: Condvar,
@@ -66,7 +66,7 @@ impl NodeShared {
             status: Mutex::new(status),
             durations: Arc::default(),
             files: SnapshotFiles::new(opened.snapshots.clone()),
-            door: Arc::default(),
+            inbox_state: Arc::default(),
             budget: Budget::new(Limits::of(&options.config), move || drop(inbox.send(Input::RepliesRead))),
             ended: Mutex::new(false),
             end: Condvar::new(),

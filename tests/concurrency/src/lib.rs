@@ -138,6 +138,6 @@ found! {
     wait_holds_the_lock_of_the_thread: machines::the_machine_waits_for_itself;
     closed_told_twice: ending::both_ends_race;
     machine_answers_twice: machines::the_node_ends_while_the_machine_works;
-    last_look_with_the_door_open: node::every_accepted_request_completes_once;
+    last_look_with_the_inbox_open: node::every_accepted_request_completes_once;
     last_look_without_waiting: node::acceptance_races_the_last_look;
 }

@@ -31,23 +31,23 @@ impl Driver {
                 if let Request::Query(query) = &mut request {
                     query.account = Some(self.local_account.clone());
                 }
-                self.shared.door.taken(1, request.command_bytes() as u64);
+                self.shared.inbox_state.taken(1, request.command_bytes() as u64);
                 let timeout = self.timeout(timeout, self.default_timeout(&request));
                 self.core.submit(token, request, timeout);
             }
             Input::Reads { tokens, timeout } => {
-                self.shared.door.taken(tokens.len() as u64, 0);
+                self.shared.inbox_state.taken(tokens.len() as u64, 0);
                 let timeout = self.timeout(timeout, self.options.config.request_timeout);
                 for token in tokens {
                     self.core.submit(token, Request::Read, timeout);
                 }
             }
             Input::Join { token, ticket, timeout } => {
-                self.shared.door.taken(1, 0);
+                self.shared.inbox_state.taken(1, 0);
                 self.join(token, &ticket, timeout);
             }
             Input::PrepareStop { token, timeout } => {
-                self.shared.door.taken(1, 0);
+                self.shared.inbox_state.taken(1, 0);
                 self.core.prepare_stop(token, self.timeout(timeout, self.options.config.conf_change_request_timeout));
             }
             Input::JoinFailed { token, error } => self.core.abandon(token, error),
@@ -139,7 +139,7 @@ impl Driver {
     /// Notes that these proposals have left the inbox. Returns their timeout.
     fn take_proposals(&self, proposals: &[(Token, Bytes)], timeout: Timeout) -> Option<Micros> {
         let bytes = proposals.iter().map(|(_, data)| data.len() as u64).sum();
-        self.shared.door.taken(proposals.len() as u64, bytes);
+        self.shared.inbox_state.taken(proposals.len() as u64, bytes);
         self.timeout(timeout, self.options.config.request_timeout)
     }
 

@@ -49,12 +49,12 @@ async fn driver(core: Core, dir: &tempfile::TempDir) -> (Driver, mpsc::Unbounded
         machine_applied: None,
     };
     let opened = open::open(&options).unwrap();
-    let (inbox, outbox) = mpsc::unbounded_channel();
+    let (inbox, inbox_receiver) = mpsc::unbounded_channel();
     let shared = Arc::new(NodeShared::new(&options, &opened, inbox.clone()));
-    let parts = Parts { options, opened, inbox, outbox, shared, sink: Arc::new(Caller::default()) };
-    let (mut driver, outbox, _) = Driver::start(parts).await.unwrap();
+    let parts = Parts { options, opened, inbox, inbox_receiver, shared, sink: Arc::new(Caller::default()) };
+    let (mut driver, inbox_receiver, _) = Driver::start(parts).await.unwrap();
     driver.core = core;
-    (driver, outbox)
+    (driver, inbox_receiver)
 }
 
 /// The core of node 1 of three, which leads and has sent all its messages.
@@ -75,7 +75,7 @@ fn on_a_runtime(story: impl Future<Output = ()>) {
 fn time_in_which_the_process_was_paused_is_not_made_up_for() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, _outbox) = driver(leads(), &dir).await;
+        let (mut driver, _receiver) = driver(leads(), &dir).await;
         driver.options.config.tick_interval = Duration::from_nanos(1);
         driver.next_tick = driver.origin;
         let now = Instant::now();
@@ -88,7 +88,7 @@ fn time_in_which_the_process_was_paused_is_not_made_up_for() {
 fn a_frame_counts_against_its_peers_budget_until_it_has_been_worked_in() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (driver, outbox) = driver(leads(), &dir).await;
+        let (driver, inbox_receiver) = driver(leads(), &dir).await;
         let (budget, left) = (Arc::new(Semaphore::new(10)), Arc::new(AtomicUsize::new(99)));
         let (network, frames) = mpsc::unbounded_channel();
         let permit = Arc::clone(&budget).try_acquire_many_owned(4).unwrap();
@@ -99,7 +99,7 @@ fn a_frame_counts_against_its_peers_budget_until_it_has_been_worked_in() {
         let job = Box::new(move || seen.store(look.available_permits(), Ordering::Relaxed));
         driver.inbox.send(Input::Run(vec![], job)).unwrap();
         driver.inbox.send(Input::Close(Duration::ZERO)).unwrap();
-        driver.drive(outbox, frames).await;
+        driver.drive(inbox_receiver, frames).await;
         assert_eq!((left.load(Ordering::Relaxed), budget.available_permits()), (6, 10));
     });
 }
@@ -109,7 +109,7 @@ fn a_forward_that_never_left_is_taken_back() {
     on_a_runtime(async {
         for found_at_once in [true, false] {
             let dir = tempfile::tempdir().unwrap();
-            let (mut driver, _outbox) = driver(forwarding(1), &dir).await;
+            let (mut driver, _receiver) = driver(forwarding(1), &dir).await;
             assert_eq!(pending(&driver.core), (1, 1));
             let forward = Forward { number: 1, ..Forward::default() };
             driver.turn(|driver| {
@@ -136,7 +136,7 @@ fn raft_looks_again_where_a_peer_stands_whose_appends_did_not_leave_or_whose_str
     ] {
         on_a_runtime(async {
             let dir = tempfile::tempdir().unwrap();
-            let (mut driver, _outbox) = driver(leads(), &dir).await;
+            let (mut driver, _receiver) = driver(leads(), &dir).await;
             assert!(streams_to(&driver.core, 2));
             driver.turn(|driver| driver.receive(heard, &mut Vec::new()));
             assert_eq!((streams_to(&driver.core, 2), streams_to(&driver.core, 3)), (streams, true), "{story}");
@@ -148,7 +148,7 @@ fn raft_looks_again_where_a_peer_stands_whose_appends_did_not_leave_or_whose_str
 fn a_peer_is_connected_when_both_of_its_lanes_are() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, _outbox) = driver(leads(), &dir).await;
+        let (mut driver, _receiver) = driver(leads(), &dir).await;
         let (directory, incarnation) = (Uid(2).to_bytes(), Uid(9).to_bytes());
         let hello = Hello { version: PROTOCOL_VERSION, node_id: 2, to: 1, directory, incarnation, ..Hello::default() };
         driver.core.receive_hello(&hello);
@@ -172,7 +172,7 @@ fn a_peer_is_connected_when_both_of_its_lanes_are() {
 fn raft_hears_how_a_snapshot_fared_and_a_damaged_one_ends_the_node() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, _outbox) = driver(leads(), &dir).await;
+        let (mut driver, _receiver) = driver(leads(), &dir).await;
         for (result, next) in [(Err("broken off".to_owned()), 11), (Ok(()), 51)] {
             sends_snapshot(&mut driver.core, 2, 50);
             driver.turn(|driver| driver.receive(Incoming::SnapshotSent { to: 2, index: 50, result }, &mut Vec::new()));
@@ -191,7 +191,7 @@ fn raft_hears_how_a_snapshot_fared_and_a_damaged_one_ends_the_node() {
 fn a_call_whose_caller_is_gone_is_forgotten_and_no_other() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, _outbox) = driver(forwarding(1), &dir).await;
+        let (mut driver, _receiver) = driver(forwarding(1), &dir).await;
         let call = |driver: &mut Driver| {
             let (answer, waits) = oneshot::channel();
             let call = Incoming::Call { request: Request::Read, timeout: Timeout::None, answer: answer.into() };
@@ -250,7 +250,7 @@ fn each_peer_gets_its_own_entries() {
 fn a_deadline_is_what_the_caller_says_however_far_away() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (driver, _outbox) = driver(leads(), &dir).await;
+        let (driver, _receiver) = driver(leads(), &dir).await;
         let default = Duration::from_secs(1);
         for (timeout, expected) in [
             (Timeout::None, None),
@@ -275,7 +275,7 @@ fn a_leader_that_closes_waits_for_its_successor_as_long_as_there_may_be_one_and_
     ] {
         on_a_runtime(async {
             let dir = tempfile::tempdir().unwrap();
-            let (mut driver, _outbox) = driver(core(), &dir).await;
+            let (mut driver, _receiver) = driver(core(), &dir).await;
             driver.lanes.extend(connected.map(|peer| (peer, vec![Lane::Control])));
             driver.retiring = Some((Instant::now() + time, Duration::ZERO));
             driver.consider_end();
@@ -307,7 +307,7 @@ fn a_leader_whose_program_hangs_hands_over_and_one_without_a_successor_leads_on(
     on_a_runtime(async {
         for (core, hands_over) in [(leads(), true), (leader(1, true), false)] {
             let dir = tempfile::tempdir().unwrap();
-            let (mut driver, _outbox) = driver(core, &dir).await;
+            let (mut driver, _receiver) = driver(core, &dir).await;
             driver.sink = Arc::new(Hangs);
             driver.options.config.hung_program = driver.options.config.tick_interval * 3;
             let mut told = Vec::new();
@@ -355,7 +355,7 @@ fn a_leader_whose_program_hangs_retries_a_failed_transfer_with_another_voter() {
         // Each threshold meets raft's quorum check at another moment.
         for threshold in 1..=Config::default().election_tick as u32 {
             let dir = tempfile::tempdir().unwrap();
-            let (mut driver, _outbox) = driver(leads(), &dir).await;
+            let (mut driver, _receiver) = driver(leads(), &dir).await;
             driver.sink = Arc::new(Hangs);
             driver.options.config.hung_program = driver.options.config.tick_interval * threshold;
             assert_eq!(ignored_transfers(&mut driver), [3, 2, 3], "{threshold} ticks");
@@ -367,7 +367,7 @@ fn a_leader_whose_program_hangs_retries_a_failed_transfer_with_another_voter() {
 fn a_closing_leader_retries_a_failed_transfer_with_another_voter() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, _outbox) = driver(leads(), &dir).await;
+        let (mut driver, _receiver) = driver(leads(), &dir).await;
         driver.input(Input::Close(Duration::MAX));
         assert_eq!(ignored_transfers(&mut driver)[..2], [3, 2]);
     });
@@ -377,7 +377,7 @@ fn a_closing_leader_retries_a_failed_transfer_with_another_voter() {
 fn half_of_the_time_to_close_is_for_a_successor_and_the_rest_for_the_disk() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, _outbox) = driver(leads(), &dir).await;
+        let (mut driver, _receiver) = driver(leads(), &dir).await;
         let most = driver.options.config.election_timeout() * 2;
         for (timeout, for_the_disk) in [(most, most / 2), (most * 10, most * 9), (Duration::MAX, Duration::MAX - most)]
         {
@@ -396,11 +396,11 @@ fn half_of_the_time_to_close_is_for_a_successor_and_the_rest_for_the_disk() {
 fn what_the_core_had_taken_when_the_driver_broke_ends_once() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, _outbox) = driver(forwarding(1), &dir).await;
+        let (mut driver, _receiver) = driver(forwarding(1), &dir).await;
         let caller = Arc::new(Caller::default());
         driver.sink = caller.clone();
         driver.turn(|driver| {
-            driver.at_hand = vec![1, 2];
+            driver.current_tokens = vec![1, 2];
             panic!("as a test wants it");
         });
         let mut ended = lock(&caller.0).clone();
@@ -415,7 +415,7 @@ fn what_the_core_had_taken_when_the_driver_broke_ends_once() {
 fn a_token_of_the_nodes_own_never_reaches_the_program() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, _outbox) = driver(leads(), &dir).await;
+        let (mut driver, _receiver) = driver(leads(), &dir).await;
         let caller = Arc::new(Caller::default());
         driver.sink = caller.clone();
         let done = |token| Completion { token, result: Ok(Reply::Done) };

@@ -20,7 +20,7 @@ use shuttle::thread::{self, JoinHandle};
 
 use crate::channel::mpsc::{unbounded_channel, UnboundedReceiver};
 
-use super::inbox::{last, Bounds, Door, Inbox, Input};
+use super::inbox::{last, Bounds, InboxState, Inbox, Input};
 use super::machine_thread::{Answers, MachineThread, Results, SnapshotIn, SnapshotOut, StateMachine};
 use super::open_requests::Kind;
 use super::queue::RAFTIFY_WAKE_NONE;
@@ -104,7 +104,7 @@ struct Driver {
     now: u64,
     sink: Arc<NodeSink>,
     writes: mpsc::Sender<u64>,
-    door: Arc<Door>,
+    state: Arc<InboxState>,
 }
 
 impl Driver {
@@ -115,11 +115,11 @@ impl Driver {
         };
         match input {
             Input::Request { token, request, timeout } => {
-                self.door.taken(1, 1);
+                self.state.taken(1, 1);
                 self.core.submit(token, request, micros(timeout));
             }
             Input::Proposals { proposals, timeout } => {
-                self.door.taken(proposals.len() as u64, proposals.len() as u64);
+                self.state.taken(proposals.len() as u64, proposals.len() as u64);
                 self.core.propose(proposals, micros(timeout));
             }
             Input::Answer(answer) => self.core.machine_answer(answer),
@@ -172,7 +172,7 @@ impl Driver {
                 }
             }
         }
-        let late = block_on(last(Vec::new(), inputs, &self.door));
+        let late = block_on(last(Vec::new(), inputs, &self.state));
         let actions = self.core.poll();
         self.complete(actions.completions);
         self.complete(late);
@@ -255,9 +255,9 @@ impl Drop for Pushed {
 fn start(pushed: Option<&Traces>) -> Node {
     let queue = new_queue(RAFTIFY_WAKE_NONE);
     let (core, now) = leader();
-    let (inputs, outbox) = unbounded_channel();
-    let door = Arc::<Door>::default();
-    let inbox = Arc::new(Inbox::new(inputs.clone(), Arc::clone(&door), BOUNDS));
+    let (inputs, receiver) = unbounded_channel();
+    let state = Arc::<InboxState>::default();
+    let inbox = Arc::new(Inbox::new(inputs.clone(), Arc::clone(&state), BOUNDS));
     let ending = Arc::new(Shutdown::new(queue.queue(), 1, pushed.is_some()));
     let machine = pushed.map(|traces| {
         let (machine, ending) = (Box::new(Pushed(Arc::clone(&inbox), traces.clone())), Arc::clone(&ending));
@@ -272,8 +272,8 @@ fn start(pushed: Option<&Traces>) -> Node {
             }
         }
     });
-    let driver = Driver { core, now, sink: Arc::clone(&sink), writes, door };
-    let driver = thread::spawn(move || driver.run(outbox));
+    let driver = Driver { core, now, sink: Arc::clone(&sink), writes, state };
+    let driver = thread::spawn(move || driver.run(receiver));
     if let Some(machine) = machine {
         machine.attach(ByInbox(Arc::clone(&inbox)));
     }
@@ -436,15 +436,15 @@ pub fn a_machine_of_its_own_ends_before_closed() {
 }
 
 pub fn acceptance_races_the_last_look() {
-    let (inputs, outbox) = unbounded_channel();
-    let door = Arc::<Door>::default();
-    let inbox = Inbox::new(inputs, Arc::clone(&door), BOUNDS);
+    let (inputs, receiver) = unbounded_channel();
+    let state = Arc::<InboxState>::default();
+    let inbox = Inbox::new(inputs, Arc::clone(&state), BOUNDS);
     let caller = thread::spawn(move || {
         let accepted =
             inbox.submit(Input::Request { token: 1, request: Request::Read, timeout: Timeout::None }, 1, 0).is_ok();
         (accepted, inbox)
     });
-    let late = block_on(last(Vec::new(), outbox, &door));
+    let late = block_on(last(Vec::new(), receiver, &state));
     let (accepted, inbox) = caller.join().expect("a thread of the scenario");
     assert_eq!(late.len(), usize::from(accepted), "accepted is what completes");
     assert!(inbox.submit(Input::Request { token: 2, request: Request::Read, timeout: Timeout::None }, 1, 0).is_err());
