@@ -27,6 +27,8 @@ use crate::verification::SliceDigest;
 
 /// The chunk size, in bytes, for buffering a state machine's small writes and reads.
 const PIECE: usize = 64 << 10;
+/// The stack that a C program's own threads get on Linux.
+const STACK_BYTES: usize = 8 << 20;
 
 /// The state machine of a replicated application: it applies commands, and saves and restores its entire state. All
 /// methods are called from one thread, never concurrently.
@@ -355,6 +357,12 @@ pub struct MachineThread {
     ended: Arc<Ended>,
 }
 
+/// An explicit size makes Rust ignore `RUST_MIN_STACK`, on which a program may rely for a larger stack.
+fn stack_bytes() -> usize {
+    let requested = std::env::var("RUST_MIN_STACK").ok().and_then(|bytes| bytes.parse().ok());
+    STACK_BYTES.max(requested.unwrap_or(0))
+}
+
 impl MachineThread {
     /// Starts the thread. Requests are held until [`attach`](Self::attach) sets the node that receives the answers.
     /// `on_end` runs last on the thread, and the state machine is not called after it. If the thread cannot be
@@ -367,6 +375,7 @@ impl MachineThread {
         let (stop_seen, tell, queued) = (Arc::clone(&stopping), Arc::clone(&ended), Arc::clone(&queries));
         let thread = std::thread::Builder::new()
             .name("raftify-machine".into())
+            .stack_size(stack_bytes())
             .spawn(move || {
                 run(machine, &messages, &queued, &stop_seen);
                 // A panic in `on_end` is ignored, because the thread must still report that it has finished.

@@ -212,3 +212,15 @@ fn a_stop_before_the_node_is_attached_drops_the_machine() {
     drop(thread);
     assert_eq!(heard.recv().unwrap(), Said::Dropped);
 }
+
+#[test]
+fn callbacks_have_as_much_stack_as_a_c_thread() {
+    let (told, _heard) = mpsc::channel();
+    let (ended, end) = mpsc::channel();
+    let use_stack = move || {
+        let buffer = [1u8; 6 << 20];
+        ended.send(std::hint::black_box(&buffer).len()).unwrap();
+    };
+    drop(MachineThread::spawn(Box::new(Obedient { state: Vec::new(), told }), use_stack).unwrap());
+    assert_eq!(end.recv().unwrap(), 6 << 20);
+}
