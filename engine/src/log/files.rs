@@ -96,7 +96,7 @@ pub(crate) fn outcome_unknown(mut error: Error) -> Error {
     error.committed = Committed::Unknown;
     if error.code == ErrorCode::Storage {
         error.message.push_str(
-            "; the node has stopped, because a failed write cannot be retried safely: check the disk and restart \
+            "; the node has stopped, because a failed write cannot be retried safely: fix the cause and restart \
              the node",
         );
     }

@@ -13,7 +13,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
-use rustix::io::Errno;
+use crate::error::is_out_of_descriptors;
 
 const NONE: RawFd = -1;
 
@@ -67,9 +67,7 @@ pub(crate) fn retry_while_out_of_descriptors<T>(open: impl FnMut() -> std::io::R
 fn retry<T>(mut open: impl FnMut() -> std::io::Result<T>, pause: Duration) -> std::io::Result<T> {
     for _ in 0..TRIES {
         match open() {
-            Err(e) if matches!(Errno::from_io_error(&e), Some(Errno::MFILE | Errno::NFILE)) => {
-                std::thread::sleep(pause)
-            }
+            Err(e) if is_out_of_descriptors(&e) => std::thread::sleep(pause),
             opened => return opened,
         }
     }
@@ -78,6 +76,8 @@ fn retry<T>(mut open: impl FnMut() -> std::io::Result<T>, pause: Duration) -> st
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+
     use super::*;
 
     #[test]

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
+use raftify_engine::error::{is_out_of_descriptors, RAISE_DESCRIPTOR_LIMIT};
 use rusqlite::{ffi, ErrorCode};
 
 use super::damage;
@@ -40,11 +41,13 @@ pub struct Error {
     kind: ErrorKind,
     reason: String,
     path: Option<Arc<Path>>,
+    /// Replaces the next step that the kind has.
+    next_step: Option<&'static str>,
 }
 
 impl Error {
     pub(super) fn new(kind: ErrorKind, reason: impl Into<String>) -> Self {
-        Error { kind, reason: reason.into(), path: None }
+        Error { kind, reason: reason.into(), path: None, next_step: None }
     }
 
     pub(super) fn damaged(reason: impl Into<String>) -> Self {
@@ -92,7 +95,7 @@ impl fmt::Display for Error {
             ErrorKind::Discarded => "; run the transaction again",
             ErrorKind::Malformed | ErrorKind::Foreign | ErrorKind::Misuse => "",
         };
-        write!(f, "{}{next_step}", self.reason)
+        write!(f, "{}{}", self.reason, self.next_step.unwrap_or(next_step))
     }
 }
 
@@ -106,7 +109,8 @@ impl From<io::Error> for Error {
             }
             _ => ErrorKind::Storage,
         };
-        Error::new(kind, error.to_string())
+        let next_step = is_out_of_descriptors(&error).then_some(RAISE_DESCRIPTOR_LIMIT);
+        Error { next_step, ..Error::new(kind, error.to_string()) }
     }
 }
 
@@ -121,6 +125,12 @@ impl From<rusqlite::Error> for Error {
         let kind = match error.sqlite_error_code() {
             Some(ErrorCode::DatabaseBusy) => {
                 return Error::new(ErrorKind::InUse, "another program writes to this file");
+            }
+            // SQLite does not say why.
+            Some(ErrorCode::CannotOpen) => {
+                let next_step =
+                    "; check that the file's directory is writable, and the limit on open files (ulimit -n)";
+                return Error { next_step: Some(next_step), ..Error::new(ErrorKind::Storage, error.to_string()) };
             }
             Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => ErrorKind::Damaged,
             Some(ErrorCode::DiskFull) => ErrorKind::DiskFull,

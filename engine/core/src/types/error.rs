@@ -173,8 +173,7 @@ impl Error {
         error
     }
 
-    /// Turns an error of the operating system into a full disk, a file above the size limit, or any
-    /// other storage failure.
+    /// Turns an error of the operating system into a full disk, a limit of the process, or any other storage failure.
     pub fn io(path: &Path, attempted: &str, source: &std::io::Error) -> Self {
         match source.kind() {
             std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => Self::storage(
@@ -189,6 +188,11 @@ impl Error {
                 ErrorCode::Storage,
                 path,
                 format_args!("cannot {attempted}: {source}; raise the file size limit (ulimit -f)"),
+            ),
+            _ if is_out_of_descriptors(source) => Self::storage(
+                ErrorCode::Storage,
+                path,
+                format_args!("cannot {attempted}: {source}{RAISE_DESCRIPTOR_LIMIT}"),
             ),
             _ => Self::storage(ErrorCode::Storage, path, format_args!("cannot {attempted}: {source}")),
         }
@@ -250,6 +254,18 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+/// The next step after an error for which [`is_out_of_descriptors`] holds.
+pub const RAISE_DESCRIPTOR_LIMIT: &str =
+    "; raise the limit on open files (ulimit -n), or close files that the program has leaked";
+
+/// Whether the process or the system has no free file descriptor.
+pub fn is_out_of_descriptors(error: &std::io::Error) -> bool {
+    // `ErrorKind` has no variant for them. The numbers are the same on every Unix.
+    const ENFILE: i32 = 23;
+    const EMFILE: i32 = 24;
+    matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -273,6 +289,13 @@ mod tests {
         assert!(Error::not_done(ErrorCode::Membership, "").retryable());
         assert!(!Error::not_done(ErrorCode::Membership, "").lasting().retryable());
     }
+
+    #[test]
+    fn a_lack_of_descriptors_names_the_limit() {
+        let error = Error::io(Path::new("here"), "open it", &std::io::Error::from_raw_os_error(24));
+        assert!(error.message.contains("open files") && error.message.contains("ulimit -n"), "{error}");
+    }
+
     #[test]
     fn what_the_system_refuses_names_what_to_do() {
         use std::io::ErrorKind::{FileTooLarge, PermissionDenied, QuotaExceeded, StorageFull};
