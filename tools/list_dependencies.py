@@ -1,4 +1,4 @@
-"""Prints the dependencies in pyproject.toml as a requirements file, with those of the named extras.
+"""Prints the dependencies in pyproject.toml as a requirements file, including the named extras.
 
 pip could read them itself, but it rejects a project directory when it checks hashes.
 """

@@ -129,7 +129,7 @@ def restart_during_catch_up(service: Service, rounds: Rounds, backlog: int, stop
 
 
 def measure(service: Service, count: int, backlog: int) -> tuple[Rounds, Rounds]:
-    """Returns the rounds that wait for each node to catch up, and those that do not."""
+    """Returns the rounds that wait for each node to catch up, and the rounds that do not."""
     waiting = Rounds()
     overlapping = Rounds()
     with closing(service):

@@ -1,5 +1,5 @@
 //! The background tasks of a node that keep failing. No caller sees their errors, so the engine's tasks and the
-//! application's report each outcome here, and the status lists those that need an operator.
+//! application's report each outcome here, and the status lists the tasks that need an operator.
 
 use std::collections::BTreeMap;
 

@@ -203,7 +203,7 @@ class Cluster:
     """A cluster whose initial members know each other, with one history for all of them."""
 
     def __init__(self, processes: ProcessCluster, **options: Any) -> None:
-        #: The members whose states are compared. A test removes those that it has broken.
+        #: The members whose states are compared. A test removes the ones that it has broken.
         self.members = [Member(self, node, **options) for node in processes.nodes]
         self.history = History()
         self._processes = processes
@@ -242,7 +242,7 @@ class Cluster:
             await asyncio.wait_for(reached(), TIMEOUT)
         except asyncio.TimeoutError:
             failures = [write.failure for write in self.history.writes.values() if write.failure]
-            raise AssertionError(f"the cluster does not go on; last failures: {failures[-6:]}") from None
+            raise AssertionError(f"the cluster makes no progress; last failures: {failures[-6:]}") from None
 
     async def leader(self) -> Member:
         """Returns the leader, once the cluster is settled."""
@@ -303,7 +303,7 @@ class Cluster:
         deadline = asyncio.get_running_loop().time() + TIMEOUT
         while (found := await self._states()) is None:
             # Commands that were sent before the load ended may still arrive.
-            assert asyncio.get_running_loop().time() < deadline, "the log goes on growing"
+            assert asyncio.get_running_loop().time() < deadline, "the log keeps growing"
         journals, states = found
         violations = self.history.violations(journals)
         assert violations == [], "\n".join(violations[:20])
@@ -332,7 +332,7 @@ class Cluster:
 
 @asynccontextmanager
 async def cluster_of(log_dir: Path, count: int = 3, **options: Any) -> AsyncIterator[Cluster]:
-    """Runs a settled cluster. `options` are those of `Member`."""
+    """Runs a settled cluster. `options` are passed to `Member`."""
     processes = ProcessCluster(log_dir, _PROGRAM, count, start=False)
     cluster = Cluster(processes, **options)
     try:

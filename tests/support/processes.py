@@ -28,7 +28,7 @@ RECORDED_PORTS = range(28310, 28315)
 #: The most that a pipe holds, so one read empties it.
 _PIPE_BYTES = 16 * mmap.PAGESIZE
 
-#: The processes that `harness.plugin` checks for tracebacks and exits. It removes those that were closed.
+#: The processes that `harness.plugin` checks for tracebacks and exits. It removes the closed ones.
 started: list[Process] = []
 
 

@@ -112,8 +112,8 @@ impl GracefulStop {
         self.token.and([self.cluster_deadline, self.deadline].into_iter().find(|at| *at > local.now))
     }
 
-    /// Returns how many of these received entries the log may take. A sealed log still takes those of the cluster
-    /// itself, because a new leader commits nothing without its first entry.
+    /// Returns how many of these received entries the log may take. A sealed log still takes the cluster's own
+    /// entries, because a new leader commits nothing without its first entry.
     pub fn admit(&self, consensus: &Consensus, entries: &[Entry]) -> usize {
         if !self.is_sealed() || known_bugs::on(Bug::StoresCommandsAfterSealing) {
             return entries.len();
@@ -179,7 +179,7 @@ fn is_released(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool 
         // If the cluster continues, the successor releases this node.
         return !majority_stays(local, consensus, peers, false) && !has_uncommitted_commands(local, consensus);
     }
-    // A leader without reports runs an older release, and releases nobody.
+    // A leader without reports runs an older release, and never releases a member.
     let leader = consensus.leader_id();
     leader != 0 && peers.report(leader).is_none_or(|report| report.released_start == local.start)
 }

@@ -90,7 +90,7 @@ class ProcessNode:
         self.start(program, settle=settle)
 
     def pause(self, *, settle: bool = True) -> None:
-        """Sends SIGSTOP. The node's connections stay open, like those of a machine that has lost power."""
+        """Sends SIGSTOP. The node's connections stay open, as if its machine had lost power."""
         self.process.pause()
         self.cluster._after_step(settle)
 

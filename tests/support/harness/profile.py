@@ -45,5 +45,5 @@ def url_of(addrs: Iterable[str], prefix: str = "", timeout: float = TIMEOUT) -> 
 
 
 def free_addrs(count: int) -> list[str]:
-    """Returns addresses where nobody listens."""
+    """Returns addresses that are not in use."""
     return [f"127.0.0.1:{port}" for port in testing.free_ports(count)]

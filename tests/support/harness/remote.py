@@ -25,7 +25,7 @@ def connect(addrs: Iterable[str], tls: TlsConfig | None = None, *, session: bool
 def wait_settled_at(addrs: Iterable[str], tls: TlsConfig | None = None, timeout: float = TIMEOUT) -> int:
     """Waits until the nodes at these addresses are settled, and returns the leader's id.
 
-    It is for nodes that the harness has not started, such as those of a guide.
+    It is for nodes that the harness has not started, such as a guide's.
     """
     running = list(addrs)
     return poll(Settling(timeout), lambda: running, tls).node_id

@@ -1,4 +1,4 @@
-"""A node of `Accounts`. Its arguments are those of `harness.script`."""
+"""A node of `Accounts`. Its arguments come from `harness.script`."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""A node that counts its commands. Its arguments are those of `harness.script`.
+"""A node that counts its commands. Its arguments come from `harness.script`.
 
 For each line on its standard input, it makes a proposal and a read, and prints their outcomes.
 """

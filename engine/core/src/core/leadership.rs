@@ -43,7 +43,7 @@ impl Core {
             && self.writes.durable_term() == self.consensus.term()
     }
 
-    /// Whether this node campaigns when it is told to take over. The reasons are those of [`Self::may_tick`].
+    /// Whether this node campaigns when it is told to take over. The reasons are the same as in [`Self::may_tick`].
     pub(super) fn may_take_over(&self) -> bool {
         self.consensus.is_log_durable()
             && !self.writes.hung()
