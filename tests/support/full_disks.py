@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import shutil
 import subprocess
 import threading
@@ -87,7 +86,7 @@ class Filler:
 
 
 def _take_space(disk: Path, left: int) -> None:
-    assert os.path.ismount(disk), f"{disk} is not a disk of small_disks"
+    assert disk.stat().st_dev != disk.parent.stat().st_dev, f"{disk} is not a file system of its own"
     with (disk / "filler").open("ab", buffering=0) as file:
         while (excess := shutil.disk_usage(disk).free - left) > 0:
             try:

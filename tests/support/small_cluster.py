@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import random
 import re
 import shutil
@@ -16,6 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from full_disks import Filler
 from harness import peer_list
 from limited_nodes import SERVE, SERVE_SQL, LimitedNodes
 from polling import TIMEOUT, eventually
@@ -185,14 +185,10 @@ class SmallCluster:
 
     def fill_disk(self, node_id: int, leave_bytes: int) -> None:
         """Another program uses the volume. Call it again to take the space that the node has freed."""
-        volume = self.nodes.volume(node_id)
-        with (volume / "ballast").open("ab") as file:
-            while (excess := shutil.disk_usage(volume).free - leave_bytes) > 0:
-                with suppress(OSError):  # the node took the space first
-                    os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, min(excess, 1 << 20))
+        Filler().fill_once(self.nodes.volume(node_id), leave_bytes)
 
     def free_disk(self, node_id: int) -> None:
-        (self.nodes.volume(node_id) / "ballast").unlink()
+        Filler().release(self.nodes.volume(node_id))
 
     def check_every_node(self) -> None:
         """Stops the steady client, and compares each node with its model."""

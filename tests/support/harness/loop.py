@@ -64,8 +64,12 @@ class LoopCluster(Cluster[S]):
         self._nodes = {node_id: LoopNode(self, node_id) for node_id in self._nodes}
         self._settles_at_start = settle
 
+    def _log_dir(self, node_id: int) -> Path | str:
+        """A subclass can give each node its own disk."""
+        return self._directory
+
     def _config(self, node_id: int) -> Config:
-        return quick_config(self._directory, listen_addr=f"127.0.0.1:{self._ports[node_id]}", **self._settings)
+        return quick_config(self._log_dir(node_id), listen_addr=f"127.0.0.1:{self._ports[node_id]}", **self._settings)
 
     async def __aenter__(self) -> LoopCluster[S]:
         reports.open_clusters.append(self)

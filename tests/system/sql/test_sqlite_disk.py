@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 from full_disks import Filler
-from harness import elect, free_addrs, one_node, quick_config
+from harness import LoopCluster, one_node
 from helpers.sql.sqlite_disk import CREATE, NUMBERS, REWRITE, insert, share, wal_bytes
 from limited_nodes import SERVE_SQL, LimitedNodes
 from polling import TIMEOUT, until
 from sqlite_store import TIME, Alone, copied, opened
 
-from raftify_ffi import Closed, DiskFull, QuotaExceeded, Raft, Refused, connect_blocking
+from raftify_ffi import Closed, DiskFull, QuotaExceeded, Refused, connect_blocking
 from raftify_ffi._capacity.host import disk_size
 from raftify_ffi._capacity.plan import MIB, DiskPlan
 from raftify_ffi._model.prepare import WAIT, DiskRoom, Fragment, PrepareBatch, Proposal, Reply
@@ -58,44 +58,34 @@ async def until_paused(rooms: list[DiskRoom | None]) -> str:
     return (await until(lambda: rooms[-1], lambda room: room is not None and room.for_freeing == 0)).reason
 
 
-class Members:
-    """Three nodes in this process, each with its own disk and the default quota of `serve --sql`."""
+class Members(LoopCluster):
+    """Three nodes, each with its own disk and the default quota of `serve --sql`."""
 
     def __init__(self, disks: list[Path], **options: Any) -> None:
-        self._options = options
-        self.disks, self.addrs = dict(enumerate(disks, 1)), dict(enumerate(free_addrs(3), 1))
-        self.nodes: dict[int, Raft[Any]] = {}
+        def store(node_id: int) -> SqliteStore:
+            return SqliteStore(self.disks[node_id] / "data.db", **options)
 
-    async def start(self, node_id: int) -> None:
-        disk = self.disks[node_id]
-        config = quick_config(disk, state_quota=PLAN.state_quota)
-        store = SqliteStore(disk / "data.db", **self._options)
-        node = Raft.build(node_id, self.addrs[node_id], store, config, self.addrs)
-        self.nodes[node_id] = await node.__aenter__()
+        super().__init__(store, disks[0], state_quota=PLAN.state_quota)
+        self.disks = dict(enumerate(disks, 1))
 
-    async def stop(self, node_id: int) -> None:
-        await self.nodes.pop(node_id).__aexit__(None, None, None)
+    def _log_dir(self, node_id: int) -> Path:
+        return self.disks[node_id]
 
     async def __aenter__(self) -> Members:
-        for node_id in self.addrs:
-            await self.start(node_id)
-        self.leader = await elect(list(self.nodes.values()))
-        self.followers = [node_id for node_id in self.addrs if node_id != self.leader.node_id]
+        await super().__aenter__()
+        self.follower_ids = [node.id for node in self.followers]
         await self.execute(CREATE)
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await asyncio.gather(*map(self.stop, list(self.nodes)))
-
     async def execute(self, sql: str) -> None:
-        await SqliteStore.on(self.leader).execute(sql, timeout=TIMEOUT)
+        await SqliteStore.on(self.leader.raft).execute(sql, timeout=TIMEOUT)
 
     async def health(self) -> tuple[bool, str]:
         return (await assess([self.leader.addr], TIMEOUT, 0.2)).judge()
 
     async def assert_equal(self) -> None:
         sql = "SELECT count(*), sum(id), max(data) FROM t"
-        answers = [await SqliteStore.on(node).query(sql, timeout=TIMEOUT) for node in self.nodes.values()]
+        answers = [await SqliteStore.on(node.raft).query(sql, timeout=TIMEOUT) for node in self.nodes]
         assert answers == answers[:1] * 3
 
 
@@ -136,7 +126,7 @@ async def test_health_names_a_pinned_wal_while_the_follower_still_has_room(tmp_p
     async with Members([tmp_path / name for name in "abc"], max_wal_bytes=MIB) as members:
         await members.execute(insert(MIB))
         await members.assert_equal()
-        with closing(sqlite3.connect(members.disks[members.followers[0]] / "data.db")) as other:
+        with closing(sqlite3.connect(members.disks[members.follower_ids[0]] / "data.db")) as other:
             other.executescript("BEGIN; SELECT count(*) FROM t")
             for _ in range(2):
                 await members.execute(REWRITE)
@@ -149,15 +139,15 @@ async def test_a_follower_whose_wal_is_pinned_pauses_restarts_and_catches_up(dis
     async with Members(disks) as members:
         await members.execute(insert(2 * MIB))
         await members.assert_equal()
-        disk = members.disks[pinned := members.followers[0]]
+        disk = members.disks[pinned := members.follower_ids[0]]
         with closing(sqlite3.connect(disk / "data.db")) as other:
             other.executescript("BEGIN; SELECT count(*) FROM t")
             for _ in range(35):
                 await members.execute(REWRITE)
             for restarts in (False, True):
                 if restarts:
-                    await members.stop(pinned)
-                    await members.start(pinned)
+                    await members[pinned].stop()
+                    await members[pinned].start(settle=False)
                 await until(members.health, lambda result: not result[0] and PINNED in result[1])
                 await members.execute(REWRITE)
         await until(members.health, lambda result: result[0] and PINNED not in result[1])
@@ -360,9 +350,9 @@ async def test_a_write_is_rejected_if_a_majority_lacks_room_for_it(disks: list[P
     async with Members(disks) as members:
         await members.execute(insert(MIB))
         await members.assert_equal()
-        for node_id in members.followers:
+        for node_id in members.follower_ids:
             filler.keep_full(members.disks[node_id], PLAN.reserve + 5 * MIB)
-        db = SqliteStore.on(members.leader)
+        db = SqliteStore.on(members.leader.raft)
 
         async def rejection() -> str:
             try:
@@ -373,12 +363,12 @@ async def test_a_write_is_rejected_if_a_majority_lacks_room_for_it(disks: list[P
                 return str(error)
             return ""
 
-        assert "nodes {} and {}".format(*members.followers) in await until(rejection)
-        with pytest.raises((Refused, QuotaExceeded), match="nodes {} and {}".format(*members.followers)) as caught:
+        assert "nodes {} and {}".format(*members.follower_ids) in await until(rejection)
+        with pytest.raises((Refused, QuotaExceeded), match="nodes {} and {}".format(*members.follower_ids)) as caught:
             await members.execute(insert(4 * MIB))
         assert caught.value.committed is False
         await members.execute("DELETE FROM t WHERE id % 2")
-        for node_id in members.followers:
+        for node_id in members.follower_ids:
             filler.release(members.disks[node_id])
         await until(rejection, lambda text: not text)
         await members.assert_equal()
@@ -434,8 +424,8 @@ async def test_deleting_rows_and_a_vacuum_make_room_at_the_default_quota(disks: 
         await members.execute("VACUUM")
         await members.execute(insert(4096))
         await members.assert_equal()
-        for node in members.nodes.values():
-            await node.snapshot()
+        for node in members.nodes:
+            await node.raft.snapshot()
 
 
 @pytest.mark.deep
