@@ -30,12 +30,15 @@ _PIPE_BYTES = 16 * mmap.PAGESIZE
 
 #: The processes that `harness.plugin` checks for tracebacks and exits. It removes the closed ones.
 started: list[Process] = []
+#: The results of `run_command` that `harness.plugin` has yet to check for tracebacks.
+completed: list[subprocess.CompletedProcess[str]] = []
 
 
 def run_command(
     command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None, timeout: float = TIMEOUT
 ) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+    """Runs a program to its end. The test fails if it prints a traceback, but the caller checks the exit code."""
+    result = subprocess.run(
         command,
         cwd=directory,
         env=environment,
@@ -45,6 +48,8 @@ def run_command(
         timeout=timeout,
         check=False,
     )
+    completed.append(result)
+    return result
 
 
 class Process:

@@ -50,7 +50,7 @@ def _clients_have_a_long_deadline(request: pytest.FixtureRequest) -> Iterator[No
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     expected = [part for mark in item.iter_markers("prints_traceback") for part in mark.args]
-    problems = "\n\n".join(problem for process in processes.started for problem in _new_problems(process, expected))
+    problems = "\n\n".join(_all_new_problems(expected))
     if problems and report.failed:
         report.sections.append(("Failed processes", problems))
     elif problems:
@@ -66,6 +66,15 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     return report
 
 
+def _all_new_problems(expected: Sequence[str]) -> Iterator[str]:
+    for process in processes.started:
+        yield from _new_problems(process, expected)
+    while processes.completed:
+        result = processes.completed.pop(0)
+        name = " ".join(map(str, result.args))[:200]
+        yield from _unexpected_tracebacks(name, result.stderr.splitlines(), expected)
+
+
 def _new_problems(process: Process, expected: Sequence[str]) -> Iterator[str]:
     checked = _checked.setdefault(process, _Checked())
     if not checked.exit and (code := process.unexpected_exit) is not None:
@@ -73,10 +82,14 @@ def _new_problems(process: Process, expected: Sequence[str]) -> Iterator[str]:
         yield f"{process.name} exited unexpectedly with code {code}"
 
     lines = process.output
-    for traceback in tracebacks(lines[checked.lines :]):
-        if not any(part in traceback for part in expected):
-            yield f"{process.name} printed an unexpected traceback:\n{traceback}"
+    yield from _unexpected_tracebacks(process.name, lines[checked.lines :], expected)
     checked.lines = len(lines)
+
+
+def _unexpected_tracebacks(name: str, lines: Sequence[str], expected: Sequence[str]) -> Iterator[str]:
+    for traceback in tracebacks(lines):
+        if not any(part in traceback for part in expected):
+            yield f"{name} printed an unexpected traceback:\n{traceback}"
 
 
 def tracebacks(lines: Sequence[str]) -> Iterator[str]:

@@ -160,6 +160,7 @@ def test_a_missing_certificate_is_improperly_configured(url, tmp_path):
         RaftifyCache(url + files, {})
 
 
+@pytest.mark.prints_traceback("ImproperlyConfigured")
 def test_a_wrong_location_stops_the_site_at_startup(tmp_path):
     done = run_command([sys.executable, "-m", "django_site"], tmp_path, environment("raftify://127.0.0.1"), TIMEOUT)
     assert "ImproperlyConfigured: the LOCATION of a RaftifyCache is invalid" in done.stderr

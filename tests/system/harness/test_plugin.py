@@ -12,7 +12,7 @@ import os, signal, sys
 import pytest
 from harness import LoopCluster, ProcessCluster, serve
 from polling import eventually
-from processes import Process
+from processes import Process, run_command
 from stores import KeyValue
 
 CHAIN = '''
@@ -41,6 +41,9 @@ def test_expected_traceback():
 @pytest.mark.prints_traceback("KeyError")
 def test_other_traceback():
     run(CHAIN)
+
+def test_traceback_of_a_command():
+    run_command([sys.executable, "-c", CHAIN], ".")
 
 def test_exit():
     run("exit(3)")
@@ -77,7 +80,7 @@ def test_tracebacks_and_exits_fail_a_test_and_a_failure_shows_the_nodes(tmp_path
 
     passed = re.findall(r"::test_(\w+) PASSED", report)
     assert passed == ["expected_traceback", "awaited_exit", "after_that_exit"], report
-    assert "6 failed, 3 passed" in report
+    assert "7 failed, 3 passed" in report
     assert "printed an unexpected traceback:\nERROR:root:the request failed" in report
     assert "exited unexpectedly with code 3" in report
     assert f"node 7 at {addr}, start 1 exited unexpectedly with code 0" in report
