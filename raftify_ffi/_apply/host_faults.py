@@ -15,12 +15,14 @@ import threading
 import traceback
 from concurrent.futures import BrokenExecutor
 from itertools import pairwise
+from pathlib import Path
 from types import FrameType
 from typing import Final
 
 from .interpreter_settings import SETTINGS_AT_START, InterpreterSettings
 
 _RAISE: Final = opcode.opmap["RAISE_VARARGS"]
+_PACKAGE_DIRECTORY: Final = f"{Path(__file__).parents[1]}/"
 
 _CLOSE_FIRST: Final = "close the node before the program ends, and before you close anything that its store uses"
 _CREATE_ON_LOOP: Final = "create the store's asyncio objects on the node's event loop"
@@ -41,6 +43,7 @@ _THREAD_ERRORS: Final = (
     ("ProgrammingError", "Cannot operate on a closed database", _CLOSE_FIRST),
     ("ProgrammingError", "SQLite objects created in a thread", "pass check_same_thread=False to sqlite3.connect"),
 )
+_CLASS_NAMES: Final = {"RecursionError", *(class_name for class_name, _, _ in _THREAD_ERRORS)}
 _OTHER_LOOP_ENDINGS: Final = ("is bound to a different event loop", "attached to a different loop")
 _CLOSED_FILE_ENDINGS: Final = ("closed file", "closed file.", "closed shelf")
 
@@ -65,7 +68,8 @@ def _remedy(error: BaseException) -> str | None:
         return "use loop.add_signal_handler instead of a signal handler that raises an exception inside the store"
     if isinstance(error, BrokenExecutor):
         return "find out what ended the executor's workers"
-    if _is_raised_by_python(error):
+    may_match = type(error).__name__ in _CLASS_NAMES or isinstance(error, Warning)
+    if may_match and _is_raised_by_python(error):
         return _thread_remedy(error) or _setting_remedy(error)
     return None
 
@@ -126,22 +130,33 @@ def _setting_remedy(error: BaseException) -> str | None:
 
 
 def _is_from_signal_handler(error: BaseException) -> bool:
-    """A handler runs between any two instructions of the main thread, so it appears as a call in the traceback."""
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    return any(_is_signal_handler(callee, caller) for caller, callee in pairwise(frames))
+    """A handler runs between any two instructions of the main thread, so it appears as a call in the traceback.
+
+    This runs for every rejected command, so it skips the library's own frames, and avoids generators.
+    """
+    caller = error.__traceback__
+    while caller is not None and (callee := caller.tb_next) is not None:
+        is_ours = callee.tb_frame.f_code.co_filename.startswith(_PACKAGE_DIRECTORY)
+        if not is_ours and _is_signal_handler(callee.tb_frame, caller.tb_frame):
+            return True
+        caller = callee
+    return False
 
 
 def _is_signal_handler(frame: FrameType, caller: FrameType) -> bool:
     """Recognizes a handler by its arguments, a number and the interrupted frame, because it may have uninstalled itself."""
     code = frame.f_code
     variables = frame.f_locals
-    names = code.co_varnames[: code.co_argcount]
-    if not all(name in variables for name in names):  # as after `del number, frame`
+    try:
+        arguments = [variables[name] for name in code.co_varnames[: code.co_argcount]]
+    except KeyError:  # as after `del number, frame`
         handlers = map(signal.getsignal, signal.valid_signals())
         return any(getattr(handler, "__code__", None) is code for handler in handlers)
 
-    arguments = [variables[name] for name in names]
     if code.co_flags & inspect.CO_VARARGS:
         rest = variables.get(code.co_varnames[code.co_argcount + code.co_kwonlyargcount])
         arguments += rest if isinstance(rest, tuple) else ()
-    return any(second is caller and isinstance(first, int) for first, second in pairwise(arguments))
+    for first, second in pairwise(arguments):
+        if second is caller:
+            return isinstance(first, int)
+    return False
