@@ -179,6 +179,7 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(workspace: Workspac
     assert (here / "logs" / "node-1").is_dir()
 
 
+@pytest.mark.prints_traceback("urllib.error")
 def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(workspace: Workspace) -> None:
     need("curl")
     probes = {block.directive: workspace.adapt(block.text) for block in PAGE}
