@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -23,6 +24,9 @@ read_call: Final = msgpack.Decoder(EncodedCall).decode
 
 #: Precedes a command that may use the headroom above a quota, followed by one byte: the percentage that it may use.
 _HEADROOM_PREFIX: Final = b"\xc1headroom"
+#: A call of the library's query `expecting`, up to its arguments.
+_EXPECTING_PREFIX: Final = b"\x94" + b"".join(map(msgpack.encode, ("raftify", 1, "expecting")))
+_read_expecting: Final = msgpack.Decoder(tuple[list[str], msgspec.Raw]).decode
 
 
 def headroom_prefix(percent: int) -> bytes:
@@ -37,9 +41,23 @@ def split_headroom(entry: bytes) -> tuple[int, bytes]:
     return 0, entry
 
 
+def expecting(fields: Iterable[str], query: bytes) -> bytes:
+    """Wraps the query of a part, so that the node refuses it if a migration has removed one of these result fields."""
+    return _EXPECTING_PREFIX + msgpack.encode((sorted(fields), msgspec.Raw(query)))
+
+
+def split_expected(data: bytes) -> tuple[list[str], bytes]:
+    """Returns the result fields that a query expects, and its call."""
+    if not data.startswith(_EXPECTING_PREFIX):
+        return [], data
+    fields, query = _read_expecting(data[len(_EXPECTING_PREFIX) :])
+    return fields, bytes(query)
+
+
 def name_of_call(data: bytes, otherwise: str = "(raw bytes)") -> str:
     """Returns the names of the class and method being called, for messages."""
     try:
+        _, data = split_expected(data)
         call = read_call(split_headroom(data)[1])
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return otherwise

@@ -72,6 +72,8 @@ _DEFAULT_ELECTION_TICKS: Final = 10
 DEFAULT_DRAIN_TIMEOUT_S: Final = 5.0
 
 APPLY_ERROR_POLICIES: Final = ("reply", "stop")
+#: Begins an `accept_code` that is for a deployment with downtime.
+DOWNTIME_PREFIX: Final = "downtime-"
 _CHANGED_CODE_POLICIES: Final = ("report", "refuse")
 
 
@@ -141,8 +143,8 @@ class Config:
             the snapshot.
         changed_code: With `"refuse"`, the node does not start if a command of its `Replicated` class has changed
             without `changed=`. With `"report"`, it starts, and reports the changes that may alter its state.
-        accept_code: The hash from such an error or report. It allows one pair of releases, for a refactoring or a
-            deployment with downtime.
+        accept_code: The hash from such an error or report. It allows one pair of releases, for a refactoring. With the prefix
+            `downtime-`, the commands may behave differently, so the new ones must not replay the log.
         accept_older_copy: Lets the node take part even though its directory is an older copy. Use it for a single
             start, when there is no majority without such members.
 
@@ -268,7 +270,7 @@ class Config:
         if self.changed_code not in _CHANGED_CODE_POLICIES:
             raise invalid("changed_code", self.changed_code, f"must be one of {', '.join(_CHANGED_CODE_POLICIES)}")
         if self.accept_code is not None and not re.fullmatch(
-            "([0-9a-f]{12})?", checked("accept_code", "text", self.accept_code)
+            f"(({DOWNTIME_PREFIX})?[0-9a-f]{{12}})?", checked("accept_code", "text", self.accept_code)
         ):
             raise invalid("accept_code", self.accept_code, "must be the hash of 12 characters from the node's error")
         for name in _DURATIONS:

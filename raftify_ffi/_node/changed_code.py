@@ -1,8 +1,8 @@
 """Reports log entries that are replayed by changed code, and members that run different code (S29, changed code).
 
 The file `code.json` in the node's directory records which code has applied which part of the log. It is only a safeguard:
-if it is missing or damaged, the node starts and reports nothing about its replay. With `changed_code="refuse"`, it then
-compares its code with the leader's before it applies anything.
+if it is missing or damaged, the node starts and reports nothing about its replay. With `changed_code="refuse"`, a node without
+a record and without entries compares its code with the leader's before it applies anything.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from .._replicated.replicated import Interface
 from .._replicated.versions.code_hashes import DEFAULT_PREFIX, Fingerprint, hook_name, shown_name
 from .._replicated.versions.fingerprint import fingerprint_of
 from .._replicated.versions.preflight import needs_carry_over
-from .._replicated.versions.releases import Release, release_of
+from .._replicated.versions.releases import Release, release_of, unused_upgrade
 from .._util.escape import escape
 from .._util.threads import in_thread
 from .release_gate import Deployments, ReleaseGate
@@ -55,10 +55,12 @@ class _Run(msgspec.Struct):
 
 class _History(msgspec.Struct):
     runs: list[_Run] = []
-    #: Whether earlier runs are those of an archived cluster. The node then restores a snapshot of its own replay.
+    #: Whether earlier runs are those of an archived or lost cluster. The node then restores a snapshot of its own replay.
     is_restored: bool = False
-    #: Whether the directory was empty, and no release has passed the comparison with the leader's since.
+    #: Whether the directory had no entries, and no release has passed the comparison with the leader's since.
     awaits_comparison: bool = False
+    #: Whether it had a snapshot at that time, as after a restored backup.
+    began_with_snapshot: bool = False
     deployments: Deployments = msgspec.field(default_factory=Deployments)
 
 
@@ -78,6 +80,18 @@ def record_archived_code(directory: str, runs: Iterable[tuple[str, int]]) -> Non
         with suppress(msgspec.MsgspecError):  # it is empty, or from an application in another language
             history.runs.append(_Run(msgspec.json.decode(text, type=Fingerprint), until))
     if history.runs:
+        _write(Path(directory, _FILE_NAME), msgspec.json.encode(history))
+
+
+def record_recovered_code(directory: str, source: str) -> None:
+    """Gives a recovered directory the record of the one that it was built from, if that has any."""
+    file = next(Path(source).glob(f"node-*/{_FILE_NAME}"), Path(source, _FILE_NAME))  # it may be a `log_dir`
+    try:
+        history = msgspec.json.decode(file.read_bytes(), type=_History)
+    except (OSError, msgspec.MsgspecError):
+        return
+    if history.runs:
+        history.is_restored = True
         _write(Path(directory, _FILE_NAME), msgspec.json.encode(history))
 
 
@@ -103,6 +117,8 @@ class CodeWatch:
         self._stop = stop
         #: Whether the node has no earlier release to compare with, and has yet to compare with the leader's.
         self.needs_cluster = False
+        #: Whether an earlier start ended before it passed that comparison.
+        self._repeats_comparison = False
         self._node_id, self._machine, self._file = node_id, machine, directory / _FILE_NAME
         self._history, self._saved = _History(), b""
         #: The last index that this code may have applied before this start.
@@ -151,9 +167,12 @@ class CodeWatch:
         if not self._code.classes:
             return
         self._node, history = node, self._history
-        # A recovered directory has no record either, but its cluster elects no leader before it has applied the log.
-        began_empty = history.awaits_comparison or held_index <= _FOUNDING_INDEX
+        # A recovered directory may lack a record too, but its cluster elects no leader before it has applied the log.
+        began_empty = history.awaits_comparison or held_index <= max(snapshot_index, _FOUNDING_INDEX)
         self.needs_cluster = self._gate.refuses and began_empty and history.deployments.last is None
+        self._repeats_comparison = history.awaits_comparison
+        if self.needs_cluster and not self._repeats_comparison:
+            history.began_with_snapshot = snapshot_index > _FOUNDING_INDEX
         history.awaits_comparison = False
 
         for run in history.runs:
@@ -190,7 +209,9 @@ class CodeWatch:
             self._save()
 
     def _save(self) -> None:
-        history = _History(awaits_comparison=True) if self.needs_cluster else self._history
+        history = self._history
+        if self.needs_cluster:
+            history = _History(awaits_comparison=True, began_with_snapshot=history.began_with_snapshot)
         if (data := msgspec.json.encode(history)) == self._saved:
             return
         self._saved = data
@@ -209,6 +230,11 @@ class CodeWatch:
                 raise LocalFault("the node was stopped before it could compare its code with the leader's")
             await asyncio.sleep(_LEADER_POLL_INTERVAL_S)
 
+    async def check_snapshot(self, version: int) -> None:
+        """Like `check_cluster`, before a snapshot is installed. The nodes of a restored backup must start without a leader."""
+        if not self._history.began_with_snapshot:
+            await self.check_cluster(version)
+
     def _compare_with_leader(self, version: int) -> bool:
         """Returns False if the leader's code is not known yet."""
         status = self._status()
@@ -216,11 +242,12 @@ class CodeWatch:
         if leader != self._node_id and not status.get("peers", {}).get(str(leader), {}).get("connected"):
             return False
 
-        if (theirs := _others_in(status).get(str(leader))) is not None:
-            active = max(version, (status.get("versions") or {}).get("in_force", 1))
-            self._gate.check(
-                Release(theirs), active, range(version + 1, active + 1), f"the one on node {leader}", may_be_older=True
-            )
+        # A node that was refused may have stored enough of the log to win an election.
+        compares_with_all = leader == self._node_id and self._repeats_comparison
+        active = max(version, (status.get("versions") or {}).get("in_force", 1))
+        for node_id, theirs in _others_in(status).items():
+            if node_id == str(leader) or compares_with_all:
+                self._gate.check_member(node_id, theirs, active, range(version + 1, active + 1))
         self.needs_cluster = False
         self._save()
         return True
@@ -242,6 +269,11 @@ class CodeWatch:
             self._machine.snapshot_is_due.set()  # so that later releases are free to change what the activation ran
 
     def obstacle_to(self, version: int) -> str:
+        declared = self._machine.declared
+        is_migration = declared[version].cls is not declared[version - 1].cls
+        if version == self._history.deployments.unused_upgrade and self._code.has_upgrade() and not is_migration:
+            return str(unused_upgrade(declared[version].name, version))
+
         status = self._status()
         for node_id, theirs in _others_in(status).items():
             names = self._code.activation_changes(theirs, version)
@@ -257,7 +289,7 @@ class CodeWatch:
 
         supported = (status.get("format") or {}).get("supported", {})
         older = [node_id for node_id, format in supported.items() if format < CARRY_OVER_FORMAT]
-        if older and needs_carry_over(self._machine.declared[version - 1], self._machine.declared[version]):
+        if older and needs_carry_over(declared[version - 1], declared[version]):
             return f"node {older[0]} cannot carry over the fields that this migration keeps; upgrade raftify_ffi there"
         return ""
 
@@ -279,7 +311,10 @@ class CodeWatch:
         version = self._machine.interface.version
         number, run = next((n, run) for n, run in enumerate(self._history.runs) if index <= (run.until or 0))
         if (number, version) not in self._changes:
-            self._changes[number, version] = self._code.changes(run.code, version)
+            changes = self._code.changes(run.code, version)
+            if self._gate.needs_downtime(run.code):
+                changes |= dict.fromkeys(self._code.unmarked(run.code, version, may_be_older=False), False)
+            self._changes[number, version] = changes
         for changed, expected in self._changes[number, version].items():
             if changed == name or changed.startswith(DEFAULT_PREFIX):
                 self._note_replay(changed, _Replay(index, expected or self._gate.is_compatible(run.code), run.code))
@@ -300,7 +335,7 @@ class CodeWatch:
     async def watch(self) -> None:
         """Keeps the reports up to date until it is cancelled."""
         while self._node is not None:
-            if self.needs_cluster and self._machine.has_begun:  # it has a snapshot, and no command has followed yet
+            if self.needs_cluster and self._machine.has_begun:  # no command has followed a restored backup yet
                 try:
                     self._compare_with_leader(self._machine.interface.version)
                 except WrongDirectory as error:
@@ -338,7 +373,9 @@ class CodeWatch:
                 f"{text}. This node was rolled back, so its state may differ from what the withdrawn release "
                 f"acknowledged. To keep this state, {accept}, and compare the members with `raftify_cli verify`"
             )
-        undo = "restore the archive again, " * self._history.is_restored + "start the previous code"
+        undo = (
+            "restore the archive again (or repeat `recover`), " * self._history.is_restored + "start the previous code"
+        )
         return (
             f"{text}. The state may differ from what was acknowledged. To undo this, {undo} and stop it gracefully before "
             f"you deploy. If the commands behave as before, or to keep the new state, {accept}"

@@ -37,7 +37,7 @@ from .._replicated.part_paths import PartMethod
 from .._replicated.queries import answer_local_query
 from .._replicated.signature import Signature
 from .._replicated.versions.history import refused
-from .._replicated.versions.results import result_reader
+from .._replicated.versions.results import check_older_caller, result_reader
 from .read import Read
 from .running import RunningNode
 from .wait_reason import awaited
@@ -361,5 +361,6 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
             f"version{cure if following in machine.interfaces else ''}",
             interface.version,
         ).of_the_library()
+    check_older_caller(method, signature, interface)
     machine.called[method] = signature, beginning
     return signature, beginning

@@ -9,7 +9,7 @@ import msgspec
 
 from .._bridge.stored_version import StoredVersion
 from .._errors import WrongDirectory
-from .._model.config import Config
+from .._model.config import DOWNTIME_PREFIX, Config
 from .._replicated.replicated import Interface
 from .._replicated.versions.code_hashes import DEFAULT_PREFIX, Fingerprint
 from .._replicated.versions.releases import Comparison, Release
@@ -36,6 +36,8 @@ class Deployments(msgspec.Struct):
     #: The ids of all earlier releases, and of those from which each step to the last one was checked or accepted.
     earlier: list[str] = []
     compatible: list[str] = []
+    #: The version whose release added an `upgrade` without `before=`, or 0. Only this tells it from a leftover one.
+    unused_upgrade: int = 0
 
 
 class ReleaseGate:
@@ -44,10 +46,20 @@ class ReleaseGate:
         self._record = record
         self.refuses = config.changed_code == "refuse"
         if config.accept_code:
-            record.accepted = _remembered(record.accepted, config.accept_code)
+            pair_hash = config.accept_code.removeprefix(DOWNTIME_PREFIX)
+            others = [one for one in record.accepted if not one.endswith(pair_hash)]
+            record.accepted = _remembered(others, config.accept_code)
 
     def is_accepted(self, other: Fingerprint) -> bool:
+        """Returns whether the user has declared that the two releases behave alike."""
         return self._release.code.pair_hash(other) in (*self._record.accepted, other.accepted)
+
+    def needs_downtime(self, other: Fingerprint) -> bool:
+        """Returns whether the user has declared that either may follow the other, but must not apply the same entries."""
+        return DOWNTIME_PREFIX + self._release.code.pair_hash(other) in self._record.accepted
+
+    def _may_follow(self, other: Fingerprint) -> bool:
+        return self.is_accepted(other) or self.needs_downtime(other)
 
     def is_compatible(self, other: Fingerprint) -> bool:
         return other.id in self._record.compatible or self.is_accepted(other)
@@ -68,22 +80,29 @@ class ReleaseGate:
             replayed.update(range(record.version + 1, active + 1))
 
         where = "the one that this node ran before"
-        self.check(record.last, active, replayed, where, may_be_older=self._release.code.id in record.compatible)
+        may_be_older = self._release.code.id in record.compatible
+        comparison = Comparison(record.last, self._release, active, replayed, may_be_older=may_be_older)
+        if problems := comparison.problems(is_accepted=self._may_follow(record.last.code)):
+            advice = f'{_accept_advice(comparison)}. If you have stopped all nodes gracefully, use "{DOWNTIME_PREFIX}{comparison.hash}"'
+            raise _refusal(where, problems, "" if comparison.of_schema else advice)
+
         if stored.hash and stored.number is None:
             advice = "raise the class's `version=`, and see what to mark with `raftify_cli rehearse --store NEW --against OLD`"
             raise _refusal(where, [Change("it lacks the active version, or defines it differently", advice)], "")
 
-    def check(self, other: Release, active: int, replayed: Collection[int], where: str, *, may_be_older: bool) -> None:
-        comparison = Comparison(other, self._release, active, replayed, may_be_older=may_be_older)
-        if problems := comparison.problems(is_accepted=self.is_accepted(other.code)):
-            raise _refusal(where, problems, "" if comparison.of_schema else comparison.hash)
+    def check_member(self, node_id: str, code: Fingerprint, active: int, replayed: Collection[int]) -> None:
+        """Raises `WrongDirectory` unless this release may run beside that of a member."""
+        comparison = Comparison(Release(code), self._release, active, replayed, may_be_older=True)
+        if problems := comparison.problems(is_accepted=self.is_accepted(code)):
+            advice = "" if comparison.of_schema else _accept_advice(comparison)
+            raise _refusal(f"the one on node {node_id}", problems, advice)
 
     def check_row_defaults(self, interface: Interface, head: dict[str, Any]) -> None:
         """Raises `WrongDirectory` if a changed default would change the rows of a table. Only the snapshots of releases up
         to 0.5.0 do not record these defaults.
         """
         last = self._record.last
-        if last is None or not head["index"] or self.is_accepted(last.code):
+        if last is None or not head["index"] or self._may_follow(last.code):
             return
         before = last.code.bodies(interface.version)
         now = self._release.code.bodies(interface.version)
@@ -103,7 +122,9 @@ class ReleaseGate:
         """Records that this release has read a state of this version."""
         record = self._record
         if record.last is not None and (previous := record.last.code).id != self._release.code.id:
-            is_checked = self.refuses or self.is_accepted(previous)
+            if self._release.code.adds_unused_upgrade(previous):
+                record.unused_upgrade = self._release.code.newest
+            is_checked = (self.refuses and not self.needs_downtime(previous)) or self.is_accepted(previous)
             record.compatible = _remembered(record.compatible, previous.id) if is_checked else []
             record.earlier = _remembered(record.earlier, previous.id)
         if version > record.version:
@@ -125,13 +146,12 @@ def _remembered(items: list[str], item: str) -> list[str]:
     return [*(one for one in items if one != item), item][-_MAX_REMEMBERED:]
 
 
-def _refusal(other: str, problems: list[Change], pair_hash: str) -> WrongDirectory:
+def _accept_advice(comparison: Comparison) -> str:
+    return f'If the commands behave as before, set accept_code="{comparison.hash}" instead'
+
+
+def _refusal(other: str, problems: list[Change], advice: str) -> WrongDirectory:
     text = (
         f'this release differs from {other}, and changed_code is "refuse", so nothing was applied: {listed(problems)}'
     )
-    if pair_hash:
-        text += (
-            ". If the commands behave as before, or you have stopped all nodes gracefully, set "
-            f'accept_code="{pair_hash}" instead'
-        )
-    return WrongDirectory(text)
+    return WrongDirectory(f"{text}. {advice}" if advice else text)

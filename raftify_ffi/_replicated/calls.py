@@ -15,9 +15,10 @@ from .description import query_at
 from .formats import NEWEST_FORMAT
 from .methods import Command, Method
 from .part_paths import PartMethod, ResolvedPath
-from .replicated import Interface
+from .replicated import Interface, signature_of
 from .signature import Signature, wrong_call
 from .versions.history import refused
+from .versions.result_fields import unchecked_fields
 
 if TYPE_CHECKING:
     from .machine import Machine
@@ -90,6 +91,9 @@ class Path:
         if isinstance(method, Command):
             beginning = beginning_of(target.part.kind, interface.version, name)
             return machine.of_part(target, signature, self.data), beginning
+        if machine.versions.lost_fields:
+            expected = unchecked_fields(signature_of(method))
+            machine.versions.check_result_fields(f"{target.name}.{name}", signature, expected)
         return machine.of_part(target, signature, None), None
 
     def _interface_for(self, machine: Machine, method: Method[Any, Any, Any]) -> Interface:

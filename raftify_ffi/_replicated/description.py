@@ -74,6 +74,15 @@ def queries_of(interface: Interface) -> dict[str, Signature]:
     return _queries_in(interface.cls, interface.version)
 
 
+def part_queries_of(interface: Interface) -> dict[str, Signature]:
+    """Returns the query signatures of its parts, by names such as `locks.holder`."""
+    return {
+        f"{part.name}.{name}": signature
+        for part in interface.parts.values()
+        for name, signature in _queries_in(part.cls, interface.version).items()
+    }
+
+
 def _queries_in(cls: type[Any], version: int) -> dict[str, Signature]:
     found = {name: query_at(getattr(cls, name, None), version) for name in dir(cls)}
     return {name: one for name, one in found.items() if one is not None}
@@ -95,7 +104,7 @@ def _for_queries(signature: Signature, version: int) -> Signature:
 
 def description_of(interface: Interface) -> Description:
     """Describes one version. A node also sends this in reply to the `interface` query."""
-    commands = _public_commands(interface.layout, interface)
+    commands = _public_commands(interface.layout, interface, "")
     return Description(
         interface.name, interface.version, _methods(commands, queries_of(interface)), base_names(interface.cls)
     )
@@ -103,17 +112,18 @@ def description_of(interface: Interface) -> Description:
 
 def description_of_part(interface: Interface, part: Part) -> Description:
     """Describes a part, which has the version of the root class."""
-    commands = _public_commands(part.layout, interface)
+    commands = _public_commands(part.layout, interface, f"{part.name}.")
     return Description(
         part.kind, interface.version, _methods(commands, _queries_in(part.cls, interface.version)), base_names(part.cls)
     )
 
 
-def _public_commands(layout: Layout, interface: Interface) -> dict[str, Signature]:
+def _public_commands(layout: Layout, interface: Interface, prefix: str) -> dict[str, Signature]:
     """Returns the commands of the active library format, without the internal ones."""
     public = layout.commands_in(interface.version, NEWEST_FORMAT)
     active = layout.commands_in(interface.version, interface.format)
-    return {name: one for name, one in active.items() if name in public}
+    handlers = interface.alarm_handlers - interface.alarm_commands
+    return {name: one for name, one in active.items() if name in public and prefix + name not in handlers}
 
 
 def _methods(commands: dict[str, Signature], queries: dict[str, Signature]) -> list[MethodDescription]:

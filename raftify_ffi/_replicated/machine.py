@@ -86,6 +86,8 @@ class CodeChecks(Protocol):
 
     async def check_cluster(self, version: int) -> None: ...
 
+    async def check_snapshot(self, version: int) -> None: ...
+
     def check_state(self, interface: Interface, head: dict[str, Any]) -> None: ...
 
     def check_activation(self, version: int, index: int) -> None: ...
@@ -507,8 +509,11 @@ class Machine(Store, Digests, Quota, ShareOwner):
         reading = Reading(self.declared, self._moment)
         async with self.work.install():
             await reading.take_all(chunks)
-            if not reading.is_empty:
-                self._install(reading)
+            if reading.is_empty:
+                return
+            if self.code_checks is not None:
+                await self.code_checks.check_snapshot(reading.interface.version)
+            self._install(reading)
 
     def _replace_state(self, reading: Reading) -> None:
         head, interface = reading.head, reading.interface

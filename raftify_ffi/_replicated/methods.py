@@ -163,8 +163,8 @@ def command(
         name: The command's name in the log. Set it to the old name when you rename the method.
         since: The version of the class that added the command: `@command(since=2)` in a class with `version=2`.
         changed: The version from which the command behaves differently. The body must keep the old behaviour unless
-            `self.raft.version >= changed`. After several changes, list them all: `changed=(2, 4)`. On `on_alarm`, this
-            only marks the change, and does not make it a command.
+            `self.raft.version >= changed`. After several changes, list them all: `changed=(2, 4)`. It also marks a
+            change to `on_alarm`.
         frees_space: Accepts the command even when the state has reached its quota. Set it on commands that delete
             data. To decide for each call, pass a function with the method's parameters; it must not change the state.
     """

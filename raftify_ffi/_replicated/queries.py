@@ -13,7 +13,7 @@ from .._apply.replies import text_of
 from .._capacity.admission import Reservation
 from .._capacity.object_sizes import query_memory
 from .._errors import ApplyError, Refused, apply_error
-from .._model.call_format import EncodedCall, read_call
+from .._model.call_format import EncodedCall, read_call, split_expected
 from .context import RUNNING
 from .description import Description, base_names, description_of, description_of_part, queries_of, query_at
 from .dispatch import resolve
@@ -79,6 +79,7 @@ def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None
     if not is_wrapped and (wrapped := unwrap_query(data)) is not None:
         return result_prefix(machine.state.raft, machine.repair_index()) + answer_query(machine, wrapped, ended, True)
     try:
+        expected, data = split_expected(data)
         asked = read_call(data)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise wrong_call(f"a query must be encoded as [class, version, query, arguments]: {error}") from None
@@ -93,6 +94,8 @@ def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None
         key = "query", path, asked.name, asked.cls, asked.version
         if (method := machine.part_methods.get(key)) is None:
             machine.part_methods.keep(key, method := _of_part(machine, asked), len(path))
+        if expected:
+            machine.versions.check_result_fields(f"{method.target.name}.{asked.name}", method.signature, expected)
         return _run_query(machine, method, asked.arguments, ended)
     if asked.cls != interface.name and asked.cls not in base_names(interface.cls):
         raise wrong_call(f"the state machine of this cluster is {interface.name}, but the query is for {asked.cls}")

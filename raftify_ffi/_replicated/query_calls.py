@@ -9,12 +9,14 @@ import msgspec
 
 from .._apply.query_threads import SLOW_QUERY_ADVICE
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
+from .._model.call_format import expecting
 from .._model.store import command_bytes
 from .._model.watch import Plain, Question
 from .calls import Path, beginning_of
 from .methods import Command, Query
 from .replicated import interface_of, signature_of, versions_of
 from .signature import Signature
+from .versions.result_fields import unchecked_fields
 from .versions.results import check_no_defaults, result_reader
 
 
@@ -116,14 +118,18 @@ class OfPart:
         assert method.owner is not None
         version, written = self._signature.write_oldest(arguments, named, method.since or 1)
         self._data = beginning_of(method.owner.__raftify__.name, version, method.__name__) + written + path.data
+        self._expected = unchecked_fields(self._signature) if self._signature.result_kind.classes else None
 
     def write(self) -> bytes:
-        return self._data
+        return expecting(self._expected, self._data) if self._expected else self._data
 
     def read(self, answer: bytes) -> Any:
         return _read(self._signature, self._signature.result, answer, is_outdated=False)
 
     def asks_again(self, error: Refused) -> bool:
+        if self._expected and error.code == "raftify.wrong_call":  # releases up to 0.5.0 lack `expecting`
+            self._expected = None
+            return True
         return error.code == "raftify.no_state"
 
 

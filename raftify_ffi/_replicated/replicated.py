@@ -49,7 +49,8 @@ class Interface:
     An interface without a `format` is the caller's view: it has the commands of all library formats. A node uses
     `in_format`.
 
-    Up to release 0.5.0, `@command(changed=…)` made `on_alarm` a command. `alarm_commands` names those that a state lists.
+    An `on_alarm` with `@command(changed=…)` is a command only if the cluster's initial state had it as one, so that adding
+    the marker changes no schema. `alarm_commands` names those that a state lists.
     """
 
     def __init__(

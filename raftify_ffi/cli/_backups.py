@@ -303,6 +303,8 @@ def _recover(
     Use --skip if every node stops at the same command, even after a restart. In that case, pass the directories of
     all nodes, so that nothing else is lost.
     """
+    from .._node.changed_code import record_recovered_code
+
     members = parse_peers(peers)
     found = {directory: look(directory) for directory in directories}
     newest = newest_of(found)
@@ -322,6 +324,8 @@ def _recover(
             )
         _render.confirm("Create the new cluster?", "add --yes to confirm")
     report = rebuilt(newest, into, members, None, "", skip=skip or 0)
+    for directory in report["directories"]:
+        record_recovered_code(directory, newest)
     if _render.wants_json(output):
         _render.print_json({"from": newest, **report})
         return

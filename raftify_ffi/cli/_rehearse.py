@@ -84,8 +84,9 @@ def _report_changes(changes: Review, output: str | None) -> None:
 
     if changes.accept_code:
         raise CliError(
-            "a marker is missing. If the commands behave as before, or you deploy with downtime, pass --accept-code "
-            f'{changes.accept_code}, and set accept_code="{changes.accept_code}" on the nodes'
+            "a marker is missing. If the commands behave as before, pass --accept-code "
+            f'{changes.accept_code}, and set accept_code="{changes.accept_code}" on the nodes. To deploy with downtime, '
+            f"use downtime-{changes.accept_code}"
         )
     if changes.problems:
         raise CliError("a marker is missing")

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from .._errors import InvalidArgument
+from .._model.config import DOWNTIME_PREFIX
 from .._replicated.display import shown
 from .._replicated.versions.releases import Comparison
 from .._replicated.versions.schema import Change
@@ -109,7 +110,7 @@ def review(store: str, against: str, accept_code: str | None = None, active: int
         active = newest if newest in old.release.schemas else max(old.release.schemas)
 
     comparison = Comparison(old.release, new.release, active)
-    is_accepted = accept_code == comparison.hash
+    is_accepted = accept_code in (comparison.hash, DOWNTIME_PREFIX + comparison.hash)
     marked = list(comparison.marked())
     if is_accepted:
         marked += [Change(f"{one.text}, which is accepted") for one in comparison.of_code]

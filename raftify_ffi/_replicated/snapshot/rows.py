@@ -71,7 +71,7 @@ def whole(interface: Interface, state: Any, changes: dict[str, str] | None = Non
     """Serializes an initial state in a single step. It uses library format 1, which every member can read. Values that
     would lose data are described in `changes`.
     """
-    interface = interface.in_format(1)
+    interface = interface.with_alarm_commands(interface.alarm_handlers).in_format(1)
     read_back = ReadBack(interface, "initial", {} if changes is None else changes)
     versions = Versions.first(in_format(versions_of(interface.cls), 1))
     jobs = (job for field in interface.fields.values() for job in capture(read_back, field, state))

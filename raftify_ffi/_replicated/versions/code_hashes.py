@@ -136,6 +136,15 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         one_sided = [name for name in sorted(mine.keys() ^ theirs.keys()) if name.endswith(hook_name(version))]
         return [*self._differing(other, mine, version), *one_sided]
 
+    def has_upgrade(self) -> bool:
+        """Returns whether the newest class has a migration, or an `upgrade` that nothing calls."""
+        return any(name.endswith(UPGRADE) for name in self.bodies(self.newest))
+
+    def adds_unused_upgrade(self, old: Fingerprint) -> bool:
+        """Returns whether this release brings a new version and a new `upgrade`, but no `before=`."""
+        is_new = bool(old.release) and self.has_upgrade() and not old.has_upgrade()
+        return is_new and old.newest < self.newest and self.classes[-1][0] <= old.newest
+
     def within(self, max_bytes: int) -> Fingerprint:
         """Returns a fingerprint whose JSON has at most this length. It first omits the more precise hashes, and then lets
         the commands that do not fit share one entry.

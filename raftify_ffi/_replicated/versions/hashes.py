@@ -8,7 +8,7 @@ same description, and a state's head has the exact one beside it.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import msgpack
@@ -19,15 +19,19 @@ if TYPE_CHECKING:
 
 #: The optional key of a state's head that corrects the entries of `commands`.
 _EXACT_COMMANDS: Final = "exact_commands"
+#: The optional key that names the commands which are marked alarm handlers. They may be removed with their markers.
+_ALARM_HANDLERS: Final = "alarm_handlers"
 
 
 def hash_of(interface: Interface) -> bytes:
     return _hash(interface, _commands_in_0_2_0(interface))
 
 
-def _hash(interface: Interface, commands: dict[str, str]) -> bytes:
+def _hash(interface: Interface, commands: dict[str, str], omitted: Iterable[str] = ()) -> bytes:
     description = interface.described()
     description["commands"] |= commands
+    for name in omitted:
+        del description["commands"][name]
     return hashlib.sha256(msgpack.encode(description)).digest()[:16]
 
 
@@ -41,10 +45,13 @@ def possible_hashes(interface: Interface) -> frozenset[str]:
     for one in {interface.in_format(1), interface.with_alarm_commands(interface.alarm_handlers).in_format(1)}:
         commands = one.commands | one.part_commands
         added = {name: _added_to_result(signature, one.version) for name, signature in commands.items()}
+        handlers = [name for name in commands if name.rpartition(".")[2] == "on_alarm"]
         found.add(hash_of(one))
         for lowest in {0, *added.values()}:
             shorter = {name: commands[name].at(version - 1).text for name, version in added.items() if version > lowest}
             found.add(_hash(one, shorter))
+            if handlers and one.version > 1:  # they may have had a `changed=`
+                found.add(_hash(one, shorter, handlers))
     return frozenset(one[:8].hex() for one in found)
 
 
@@ -63,15 +70,19 @@ def written_description(interface: Interface) -> dict[str, Any]:
     if older := _commands_in_0_2_0(interface):
         description[_EXACT_COMMANDS] = {name: description["commands"][name] for name in sorted(older)}
         description["commands"] |= older
+    if interface.alarm_commands:
+        description[_ALARM_HANDLERS] = sorted(interface.alarm_commands)
     return description
 
 
 def read_description(head: dict[str, Any], interface: Interface) -> dict[str, Any]:
     """Returns a state's head with exact commands, for comparison with `interface.described()`."""
+    exact = interface.described()["commands"]
     commands = head["commands"]
+    if _ALARM_HANDLERS in head:
+        commands = {name: text for name, text in commands.items() if name in exact or name not in head[_ALARM_HANDLERS]}
     if _EXACT_COMMANDS in head:
         return head | {"commands": commands | head[_EXACT_COMMANDS]}
-    exact = interface.described()["commands"]
     same = [name for name, text in _commands_in_0_2_0(interface).items() if commands.get(name) == text]
     return head | {"commands": commands | {name: exact[name] for name in same}}
 

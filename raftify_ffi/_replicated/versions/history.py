@@ -6,16 +6,18 @@ The engine tracks which version is active and which members support it (S22, ver
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 
 from ..._errors import Refused
 from ..codec.additions import Default
-from ..description import queries_of
+from ..description import part_queries_of, queries_of
 from ..replicated import Interface
 from ..signature import Signature
 from .class_checks import Enums, enums_of_command, renumbered
+from .result_fields import result_fields
 
 
 class _Facts(msgspec.Struct):
@@ -27,11 +29,20 @@ class _Facts(msgspec.Struct):
     defaults: dict[str, list[Default]] = {}
     row_defaults: dict[str, list[Default]] = {}
     queries_since: dict[str, int] = {}
+    lost_fields: dict[str, list[str]] = {}
 
 
 def refused(text: str, in_force: int) -> Refused:
     """Returns the error for a call whose version is incompatible with the active one."""
     return Refused(text, code="raftify.version", data={"version": in_force})
+
+
+def refused_for_lost_field(where: str, field: str, in_force: int) -> Refused:
+    return refused(
+        f"{where}: the caller expects the result's field `{field}`, which was renamed, moved or removed; use the class of "
+        f"the active version {in_force}",
+        in_force,
+    )
 
 
 class Versions:
@@ -56,6 +67,8 @@ class Versions:
         self.row_defaults = facts.row_defaults
         #: The version whose migration last changed each query's result. It outlasts the old class.
         self.queries_since = facts.queries_since
+        #: The fields that migrations have removed from the results of parts' queries, whose callers name no version.
+        self.lost_fields = facts.lost_fields
 
     @classmethod
     def first(cls, interfaces: dict[int, Interface]) -> Versions:
@@ -73,6 +86,7 @@ class Versions:
         """Returns the keys to store in a state's head, omitting empty ones."""
         facts = {"since": dict(sorted(self.since.items())), "strict": self.strict, "defaults": self.defaults}
         facts |= {"row_defaults": self.row_defaults, "queries_since": dict(sorted(self.queries_since.items()))}
+        facts["lost_fields"] = dict(sorted(self.lost_fields.items()))
         return {key: value for key, value in facts.items() if value}
 
     def check_call(self, interface: Interface, command: str, version: int) -> None:
@@ -90,6 +104,11 @@ class Versions:
                 "application that made the call",
                 self.in_force,
             )
+
+    def check_result_fields(self, query: str, active: Signature, expected: Iterable[str]) -> None:
+        """Raises `Refused` if the caller of a part's query expects a field that its result has lost."""
+        if lost := set(self.lost_fields.get(query, ())).intersection(expected) - result_fields(active.declared):
+            raise refused_for_lost_field(active.where, min(lost), self.in_force).of_the_library()
 
     def for_callers(self, command: str, signature: Signature, version: int) -> Signature:
         """Returns the active signature of a command, adapted to the calls of that version."""
@@ -113,7 +132,15 @@ class Versions:
                 defaults[command] = kept + [one.default for one in added if one.version == new.version]
         self.defaults = {command: found for command, found in defaults.items() if found}
         if old.cls is not new.cls:
-            for name, query in queries_of(new).items():
-                if queries_of(old).get(name, query).result_kind.text != query.result_kind.text:
-                    self.queries_since[name] = new.version
+            self._record_changed_queries(old, new)
         self.in_force, self.strict = new.version, strict
+
+    def _record_changed_queries(self, old: Interface, new: Interface) -> None:
+        for name, query in queries_of(new).items():
+            if queries_of(old).get(name, query).result_kind.text != query.result_kind.text:
+                self.queries_since[name] = new.version
+
+        before = part_queries_of(old)
+        for name, query in part_queries_of(new).items():
+            if lost := result_fields(before.get(name, query)) - result_fields(query):
+                self.lost_fields[name] = sorted(lost.union(self.lost_fields.get(name, ())))

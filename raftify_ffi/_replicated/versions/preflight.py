@@ -96,6 +96,11 @@ def obstacles(old: Interface, new: Interface) -> Iterator[str]:
     kind = new.cls.__name__
     yield from problems_of_upgrade(old, new, is_old_strict=True)
     if old.cls is new.cls:
+        if new.version in new.cls.__raftify__.gaps:
+            yield (
+                f"no marker of {kind} names version {new.version}, so its migration may have been removed; activate it "
+                f"with the release that introduced it. If it only changed a command, list {new.version} in that `changed=`"
+            )
         if _has_stray_upgrade(new):
             yield (
                 f"{kind}.upgrade would not run, because {kind} has no `before=`; to change the data in place, move its "

@@ -21,6 +21,11 @@ def release_of(interfaces: dict[int, Interface], code: Fingerprint) -> Release:
     return Release(code, {version: schema_of(one.in_format(1)) for version, one in interfaces.items()})
 
 
+def unused_upgrade(name: str, version: int) -> Change:
+    advice = f"move its code to a method marked `@on_activation({version})`"
+    return Change(f"`{name}.{UPGRADE}` would not run without `before=`", advice)
+
+
 class Comparison:
     """What keeps `new` from following `old` while the version `active` is active.
 
@@ -42,11 +47,12 @@ class Comparison:
         self.hash = new.code.pair_hash(old.code)
         #: The problems that `accept_code` overrides, and those that it does not.
         self.of_code = [*self._commands(), *self._activations()]
-        self.of_schema = list(self._schemas())
+        self.of_schema = [*self._schemas(), *self._lost_migrations()]
 
     def problems(self, *, is_accepted: bool) -> list[Change]:
         problems = self.of_schema + ([] if is_accepted else self.of_code)
-        if problems and self._newest == self._active:
+        needs_version = len(problems) > len(list(self._lost_migrations()))
+        if needs_version and self._newest == self._active:
             advice = f"write `class {self._name}(…, version={self._active + 1})`"
             problems.append(Change(f"`{self._name}` still has version {self._active}", advice))
         return problems
@@ -64,8 +70,9 @@ class Comparison:
             old = self._old.schemas[active]
             new = self._new.schemas[max(active, oldest)]
             # Only the state tells whether a marked `on_alarm` is also a command.
-            commands = {name: text for name, text in old.commands.items() if name not in new.alarm_handlers}
-            kept = {name: text for name, text in new.commands.items() if name not in new.alarm_handlers}
+            handlers = {*old.alarm_handlers, *new.alarm_handlers}
+            commands = {name: text for name, text in old.commands.items() if name not in handlers}
+            kept = {name: text for name, text in new.commands.items() if name not in handlers}
             old = msgspec.structs.replace(old, commands=commands)
             changes = schema_changes(old, msgspec.structs.replace(new, commands=kept), active + 1)
         yield from changes
@@ -76,6 +83,15 @@ class Comparison:
         elif min(self._replayed, default=oldest + 1) <= oldest <= active:
             text = f"`{self._name}` no longer supports version {oldest - 1}, which the log still has"
             yield Change(text, "first take a snapshot with the previous release")
+
+    def _lost_migrations(self) -> Iterator[Change]:
+        """An older backup would pass these versions without their migration."""
+        for version, _, _ in self._old.code.classes[1:]:
+            if version <= self._active and any(
+                oldest < version <= newest for oldest, newest, _ in self._new.code.classes
+            ):
+                text = f"`before=` was removed, but `{self._name}` still supports version {version - 1}"
+                yield Change(text, f"also remove all markers up to version {version}")
 
     def _commands(self) -> Iterator[Change]:
         following = self._active + 1
@@ -109,10 +125,8 @@ class Comparison:
                     text = f"{name} has changed, and the activation of version {version} would be replayed"
                     yield Change(text, "first take a snapshot with the previous release")
 
-        upgrade = f"{self._name}.{UPGRADE}"
-        is_new = old.release and upgrade in new.bodies(self._active) and upgrade not in old.bodies(self._active)
-        if is_new and len(new.classes) == 1 and new.newest > old.newest:
-            yield Change(f"`{upgrade}` would not run without `before=`", f"move its code to a method marked {hook}")
+        if new.adds_unused_upgrade(old):
+            yield unused_upgrade(self._name, self._active + 1)
 
     def marked(self) -> Iterator[Change]:
         """Yields the changes that the versions after the active one declare."""

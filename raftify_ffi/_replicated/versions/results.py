@@ -15,9 +15,10 @@ from ..codec.added_values import selected, types_within
 from ..codec.additions import Path
 from ..codec.widening import widening
 from ..methods import Method
-from ..replicated import signature_of
+from ..replicated import Interface, signature_of
 from ..signature import Signature
-from .history import refused
+from .history import refused, refused_for_lost_field
+from .result_fields import result_fields, unchecked_fields
 
 
 def result_reader(method: Method[Any, Any, Any], active: Signature, version: int) -> Callable[[bytes], Any]:
@@ -35,6 +36,15 @@ def result_reader(method: Method[Any, Any, Any], active: Signature, version: int
         f"call {active.where} instead",
         version,
     ).of_the_library()
+
+
+def check_older_caller(method: Method[Any, Any, Any], active: Signature, interface: Interface) -> None:
+    """Raises `Refused` if `method` is that of a class before a migration, and its result has lost a field since."""
+    assert method.owner is not None
+    declared = method.owner.__raftify__
+    is_older = declared.name == interface.name and declared.version < interface.version
+    if is_older and (lost := unchecked_fields(signature_of(method)) - result_fields(active)):
+        raise refused_for_lost_field(active.where, min(lost), interface.version).of_the_library()
 
 
 @functools.lru_cache(maxsize=1024)

@@ -1,6 +1,6 @@
-"""Ten generated releases are deployed to three nodes under writes, with old clients, a watch, crashes, rollbacks and
-restored backups. Each release is either rejected before it changes anything, or every node and client agrees with a model.
-A correctly marked release is never rejected.
+"""Ten generated releases are deployed to three nodes under writes, with old clients, a watch, crashes, rollbacks,
+recoveries and restored backups. Each release is either rejected before it changes anything, or every node and client agrees
+with a model. A correctly marked release is never rejected.
 """
 
 from __future__ import annotations
@@ -204,11 +204,17 @@ class Operator:
         self._releases.append(release)
         backup = await self._backup() if self._happens(0.2) else None
         nodes = self._draws.sample(self.cluster.nodes, 3)
+        if self._happens(0.2):
+            await self._recover()
+            if edit.kind != "refactor":
+                await self._forget_marker(nodes[0], release.edits)
+            self.cluster.release = previous
+            await self.cluster.start()
 
         async with self._clients.running(list(self.cluster.addrs.values())):
             if edit.kind == "refactor":
                 error = await self._expect_rejection(nodes[0], release)
-                release = release._replace(accept_code=re.findall('accept_code="(.*)"', error)[0])
+                release = release._replace(accept_code=re.findall(r'accept_code="(\w+)"', error)[0])
             elif self._happens(0.4):
                 await self._forget_marker(nodes[0], release.edits)
             if self._happens(0.25):
@@ -228,8 +234,8 @@ class Operator:
             await self._check_nodes()
 
     async def _stop(self, node: LoopNode[Any]) -> None:
-        await self._clients.make_calls(3)
         if node.is_running:
+            await self._clients.make_calls(3)
             await (node.kill(settle=False) if self._happens(0.5) else node.stop(settle=False))
 
     async def _restart(self, node: LoopNode[Any], release: Release) -> None:
@@ -290,6 +296,15 @@ class Operator:
         answer(raftify_cli(self._directory, "snapshot", "restore", str(backup), "--peers", peers, "--into", "data"))
         self._clients.model = model
         await self.cluster.start()
+
+    async def _recover(self) -> None:
+        """Replaces the cluster by one that is built from the directories of a majority, and does not start it."""
+        await asyncio.gather(*(node.kill(settle=False) for node in self.cluster.nodes))
+        (self._directory / "data").rename(self._directory / "lost")
+        survivors = [f"lost/node-{node.id}" for node in self._draws.sample(self.cluster.nodes, 2)]
+        peers = peer_list(self.cluster.addrs)
+        answer(raftify_cli(self._directory, "recover", *survivors, "--peers", peers, "--into", "data", "--yes"))
+        shutil.rmtree(self._directory / "lost")
 
     async def _check_nodes(self) -> None:
         edits = self._releases[-1].edits

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import raftify_cli
-from harness import QUICK_ELECTIONS, free_addrs, quick_config
-from helpers.replicated.releases import Load
+from cli_runner import answer, raftify_cli
+from harness import QUICK_ELECTIONS, free_addrs, peer_list, quick_config
+from helpers.replicated.releases import Load, edited
 from helpers.replicated.releases import load as load
 from polling import until
 
-from raftify_ffi import ApplyError, Config, InvalidConfig, Raft, RaftError, RaftServiceClient, WrongDirectory
+from raftify_ffi import ApplyError, Config, InvalidConfig, Raft, RaftError, RaftServiceClient, Refused, WrongDirectory
 from raftify_ffi._replicated.versions import activation
 from raftify_ffi.testing import RaftClusters
 
@@ -117,7 +118,7 @@ async def test_a_new_node_compares_itself_with_the_cluster_before_it_applies_any
                     if 2 not in leader.status.learners:
                         await leader.members.add(2, addr, learner=True)
                     await joiner.wait()
-            assert till.total in (0, 10)
+            assert till.total == 0
 
         async with Raft.build(2, addr, old.Till(), config, peers={1: leader.addr}) as joiner:
             assert (await joiner.call(old.Till.sell, 10)).total == 20
@@ -201,3 +202,150 @@ async def test_a_command_can_be_changed_again_and_again(
         async with node(module, shutdown_snapshot_timeout=snapshot_timeout) as raft:
             assert (await raft.call(module.Till.sell, 10)).total == 10 * version
             await raft.set_version(version)
+
+
+@pytest.mark.parametrize(
+    "edit", [FEE, SECOND | {"#more": "fee: Annotated[int, Since(2)] = 1", "+= cents": "+= cents + self.fee"}]
+)
+async def test_a_deployment_with_downtime_replays_nothing(load: Load, node: Node, edit: dict[str, str]) -> None:
+    old = load(PROGRAM)
+    new = load(PROGRAM, edit)
+    await sell(node, old, shutdown_snapshot_timeout=0)
+    (downtime,) = re.findall(r"downtime-\w+", await refusal(node, new))
+    for _ in range(2):
+        with pytest.raises(RaftError, match="start the release that applied it, and stop it gracefully"):
+            async with node(new, changed_code="refuse", accept_code=downtime) as raft:
+                await raft.wait()
+
+    assert await sell(node, old, changed_code="refuse") == 20
+    assert await sell(node, new, changed_code="refuse", accept_code=downtime) == 31
+    assert await sell(node, old, changed_code="refuse") == 41
+
+
+async def test_a_recovered_node_knows_which_release_applied_its_log(load: Load, node: Node, tmp_path: Path) -> None:
+    old = load(PROGRAM)
+    async with node(old, shutdown_snapshot_timeout=0) as raft:
+        await raft.call(old.Till.sell, 10)
+    answer(raftify_cli(tmp_path, "recover", "node-1", "--peers", f"1={raft.addr}", "--yes"))
+    shutil.rmtree(tmp_path / "node-1")
+    (tmp_path / "recovered" / "node-1").rename(tmp_path / "node-1")
+
+    assert "`Till.sell` has changed" in await refusal(node, load(PROGRAM, FEE))
+    assert await sell(node, old, changed_code="refuse") == 20
+
+
+async def test_the_nodes_of_a_restored_backup_compare_their_releases(load: Load, node: Node, tmp_path: Path) -> None:
+    old = load(PROGRAM)
+    async with node(old) as raft:
+        await raft.call(old.Till.sell, 10)
+        await raft.backup(tmp_path / "backup")
+    peers = dict(enumerate(free_addrs(3), 1))
+    answer(raftify_cli(tmp_path, "snapshot", "restore", "backup", "--peers", peer_list(peers), "--into", "new"))
+    config = quick_config(tmp_path / "new", raft_config=QUICK_ELECTIONS, changed_code="refuse")
+
+    def restored(node_id: int, till: Any) -> Raft[Any]:
+        return Raft.build(node_id, peers[node_id], till, config, peers=peers)
+
+    async with restored(1, old.Till()) as first, restored(2, old.Till()):
+        assert (await first.call(old.Till.sell, 10)).total == 20
+        till = load(PROGRAM, FEE).Till()
+        with pytest.raises(RaftError, match="differs from the one on node"):
+            async with restored(3, till) as third:
+                await third.wait()
+        assert till.total in (10, 20)
+
+
+@pytest.mark.parametrize("decorator", ["", "@command"])
+async def test_a_cluster_that_starts_with_a_marked_on_alarm_has_it_as_a_command(
+    load: Load, node: Node, decorator: str
+) -> None:
+    timed = SECOND | {
+        "Replicated": "Timed",
+        "#more": "#marker\n    def on_alarm(self, name: str) -> None: self.total += 1",
+    }
+    marked = load(PROGRAM, timed, {"#marker": "@command(changed=2)"})
+    async with node(marked) as raft, RaftServiceClient.connect(raft.addr) as client:
+        for caller in (raft, client):
+            await caller.call(marked.Till.on_alarm, "a")
+    assert await sell(node, load(PROGRAM, timed, {"#marker": decorator}), changed_code="refuse") == 12
+
+
+@pytest.mark.parametrize("is_leftover", [False, True])
+async def test_a_new_upgrade_method_is_noticed_in_any_version(load: Load, node: Node, is_leftover: bool) -> None:
+    upgrade = {"#more": "def upgrade(self, previous): self.total = 100 * previous.total"}
+    await sell(node, load(PROGRAM, SECOND, upgrade if is_leftover else {}))
+    new = load(PROGRAM, upgrade, {"version=1": "version=3", "@command": "@command(changed=3)"})
+    await sell(node, new)
+    async with node(new) as raft:
+        if is_leftover:
+            await raft.set_version(3)
+        else:
+            with pytest.raises(ApplyError, match=r"would not run without `before=`.*@on_activation\(3\)"):
+                await raft.set_version(3)
+        assert await raft.read(lambda till: till.total) == 20
+
+
+DESKS = """
+RECORD
+    count: int
+    FIELD
+    seats: int = 0
+class Desk$(Replicated, name="Desk"):
+    count: int = 7
+    @query
+    def get(self) -> list[Card$]: return [Card$(self.count, seats=2)]
+class Till$(Replicated, name="Till", KEYWORDS):
+    desks: dict[int, Desk$]
+    def __init__(self): self.desks = {}
+    @query
+    def get(self) -> Card$: return Card$(1)
+    @command
+    def take(self) -> Card$: return Card$(1)
+"""
+
+
+@pytest.mark.parametrize("record", ["@dataclass\nclass Card$:", "class Card$(NamedTuple):"])
+async def test_no_older_caller_reads_a_removed_field(load: Load, node: Node, record: str) -> None:
+    first = edited(DESKS, {"RECORD": record, "FIELD": "paid: int = 0", "KEYWORDS": "version=1"})
+    second = edited(DESKS, {"RECORD": record, "FIELD": "", "$": ""})
+    old = load(first, {"$": ""})
+    new = load(first + second, {"$": "V1", "KEYWORDS": "version=2, before=TillV1"})
+    async with node(old) as raft:
+        await raft.call(old.Till.take)
+
+    async with node(new) as raft, RaftServiceClient.connect(raft.addr) as client:
+        watch = client.at("desks", 1).watch(old.Desk.get)
+        assert await anext(watch) == [old.Card(7, seats=2)]
+        await raft.set_version(2)
+        await raft.call(new.Till.take)
+        with pytest.raises(Refused, match="paid`, which was renamed, moved or removed"):
+            await anext(watch)
+        for caller, method in [(raft, new.TillV1.get), (raft, new.TillV1.take), (raft.at("desks", 1), new.DeskV1.get)]:
+            with pytest.raises(Refused, match="paid`, which was renamed, moved or removed"):
+                await caller.call(method)
+
+    async with node(load(second, {"KEYWORDS": "version=2"})) as raft, RaftServiceClient.connect(raft.addr) as client:
+        assert await client.at("desks", 1).call(new.Desk.get) == [new.Card(7, seats=2)]
+        with pytest.raises(Refused, match="paid`, which was renamed, moved or removed"):
+            await client.at("desks", 1).call(old.Desk.get)
+
+
+async def test_messages_name_the_difference_all_directories_and_older_backups(
+    load: Load, node: Node, tmp_path: Path
+) -> None:
+    async def error_of(*edits: dict[str, str]) -> str:
+        with pytest.raises(RaftError) as caught:
+            async with node(load(PROGRAM, *edits)) as raft:
+                await raft.wait()
+        return str(caught.value)
+
+    await sell(node, load(PROGRAM))
+    error = await error_of({"total: int = 0": "total: float = 0.0"})
+    assert "`Till.total` was int, and is now float; keep the old class" in error
+    assert "Since" not in error and "and the directories of all other nodes" in error
+
+    async with node(load(PROGRAM, hook("pass"))) as raft:
+        await raft.set_version(2)
+        await raft.snapshot()
+        done = await asyncio.to_thread(raftify_cli, tmp_path, "version", "show", raft.addr, "--output", "table")
+    assert "To restore a backup or an archive from before index" in " ".join(done.stdout.split())

@@ -153,3 +153,14 @@ def test_neither_a_new_python_nor_a_new_library_release_is_a_change(load: Load) 
     old = Fingerprint("another Python", [(1, 1, {name: Body(text, "") for name, text in recorded_by_0_5_0.items()})])
     assert not Comparison(Release(old), new, 1).of_code
     assert Comparison(Release(old), release(load(PROGRAM, {"clear()": "pop()"})), 1).of_code
+
+
+def test_a_migration_is_removed_together_with_the_older_markers(load: Load) -> None:
+    first = "class Hotel(Replicated):\n    cents: int = 0\n    @command\n    def pay(self) -> None: self.cents += 1\n"
+    second = first.replace("Replicated", "Replicated, version=2") + "    tax: Annotated[int, Since(2)] = 0\n"
+    upgrade = "    def upgrade(self, old): self.cents = 100 * old.cents"
+    old = load(first + second + upgrade, {"version=2": "version=2, before=Hotel"})
+    assert problems(old, load(second), 2) == [
+        "`before=` was removed, but `Hotel` still supports version 1; also remove all markers up to version 2"
+    ]
+    assert problems(old, load(second, {"Annotated[int, Since(2)]": "int"}), 2) == []

@@ -399,3 +399,10 @@ async def test_marking_on_alarm_does_not_change_whether_it_is_a_command(load: Lo
     await replica.upgrade(2)
     await replica.restart()
     assert ("on_alarm" in replica.machine.interface.commands) == bool(decorator)
+
+
+def test_a_version_that_no_marker_names_is_not_proposed(load: Load) -> None:
+    fourth = [PUBLIC, {"version=2": "version=4"}]
+    obstacles = activation_obstacles(load(NOTES, *fourth, {"@command": "@command(changed=4)"}).Notes)
+    assert list(obstacles) == [3] and "its migration may have been removed" in obstacles[3]
+    assert not activation_obstacles(load(NOTES, *fourth, {"@command": "@command(changed=(3, 4))"}).Notes)
