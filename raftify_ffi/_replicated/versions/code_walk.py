@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 
 PACKAGE: Final = __name__.partition(".")[0]
 _MISSING: Final[Any] = object()
+#: Stands for an object that has no description as plain data.
+_UNKNOWN: Final = "\0"
 #: `VersionWalk` sees the source as Python 3.11 does, whichever Python it runs on.
 _FIXED_QUIRKS: Final = ALL_QUIRKS[1]
 #: The fields of syntax nodes that do not affect behaviour.
@@ -111,7 +113,13 @@ class Walk:
         texts = []
         for value, owner in self.found:  # it grows meanwhile
             texts.append(describe(value, owner) if isinstance(value, types.FunctionType) else self._class(value))
+            if value is self.found[-1][0]:
+                texts += self._helper_attributes()
         return short_hash(texts)
+
+    def _helper_attributes(self) -> Iterable[str]:
+        """Describes what the code so far may use on objects whose classes are not part of the state."""
+        return ()
 
     def _is_class(self, value: Any) -> bool:
         if type(value) is not types.GenericAlias:
@@ -151,7 +159,7 @@ class Walk:
     def _possible_owners(self, name: str) -> list[type[Any]]:
         return self._application.classes
 
-    def _class_constant(self, name: str, value: Any) -> str | None:
+    def _class_constant(self, cls: type[Any], name: str, value: Any) -> str | None:
         return plain_constant(value) if name.isupper() or isinstance(value, _SCALARS) else None
 
     def _global_constant(self, value: Any) -> str | None:
@@ -174,7 +182,7 @@ class Walk:
                     self._application.owns(base.__module__)
                     and (value := self._own_attribute(base, name)) is not _MISSING
                 ):
-                    texts.append(self.refer(value, cls) or self._class_constant(name, value) or "")
+                    texts.append(self.refer(value, cls) or self._class_constant(base, name, value) or "")
         return " ".join(filter(None, texts))
 
     def _free(self, function: types.FunctionType, name: str) -> Any:
@@ -264,8 +272,9 @@ class Walk:
 
     def _global(self, names: dict[str, Any], name: str) -> str:
         """Describes a constant by the expression that defines it. Its value may rightly differ between nodes."""
-        if number := self.refer(names.get(name), None):
-            return number
+        return self.refer(names.get(name), None) or self._definition(names, name)
+
+    def _definition(self, names: dict[str, Any], name: str) -> str:
         source = source_of(names.get("__file__") or "", names)
         if source is None or (id(names), name) in self._constants:
             return name
@@ -323,8 +332,9 @@ class Walk:
 class VersionWalk(Walk):
     """Describes what one command does in one class version.
 
-    It also sees constants of every supported type, the members of enums, and all defaults of the classes that the command
-    constructs. It ignores what later versions add, and the command's own defaults, which its callers send.
+    It also sees constants of every supported type, the members of enums, the methods of helper classes, and all defaults of
+    the classes that the command constructs. It ignores what later versions add, and the command's own defaults, which its
+    callers send.
     """
 
     def __init__(self, application: Application, cls: type[Any], version: int, command: Any) -> None:
@@ -333,10 +343,17 @@ class VersionWalk(Walk):
         self._command = command
         #: The oldest version for which the description is the same.
         self.valid_from = 0
+        #: The classes that the code may have objects of, and the attributes that it uses on objects of unknown class.
+        self._helpers: list[type[Any]] = []
+        self._used_names: set[str] = set()
 
-    def hash(self, values: list[Any]) -> str:
+    def hash(self, values: list[Any], decoded: Iterable[tuple[type[Any], int]] = ()) -> str:
+        """`decoded` has the records within the command's arguments, each with the version that added it there."""
         for value in values:
             self.refer(value, self._cls)
+        for cls, since in decoded:
+            if hasattr(cls, "__post_init__") and self._has(since):
+                self.refer(cls.__post_init__, cls)
         roots = list(self.found)
         text = self._hash_of(roots, self._source_of, _FIXED_QUIRKS)
         return text if self._has_source else BYTECODE_PREFIX + self._hash_of(roots, self._bytecode_of, _FIXED_QUIRKS)
@@ -348,8 +365,47 @@ class VersionWalk(Walk):
         return since <= self._version
 
     def _possible_owners(self, name: str) -> list[type[Any]]:
+        if not name.startswith("__"):
+            self._used_names.add(name)
         classes = self._application.classes_by_name(self._version)
         return [cls for cls in classes if self._has_attribute(cls, name) and self._has(self._application.since[cls])]
+
+    def _helper_attributes(self) -> Iterator[str]:
+        for cls in self._helpers:  # it grows meanwhile
+            for name in sorted(self._used_names):
+                if self._has_attribute(cls, name) and (text := self._attribute(name, cls)) != name:
+                    yield text
+
+    def _add_helper(self, cls: type[Any]) -> None:
+        if cls not in self._helpers and self._application.owns(cls.__module__):
+            self._helpers.append(cls)
+
+    def _reference(self, node: ast.Name | ast.Attribute, scope: _Scope) -> str:
+        if isinstance(node, ast.Name):
+            is_own_class = node.id == "cls" and scope.owner is not None
+            return (is_own_class and self.refer(scope.owner, None)) or super()._reference(node, scope)
+
+        is_of_own_class = isinstance(node.value, ast.Name) and node.value.id == "cls"
+        parent = scope.owner if is_of_own_class else self._static(node.value, scope)
+        if parent is None or not (self._is_class(parent) and self._application.owns(parent.__module__)):
+            return super()._reference(node, scope)
+
+        self._add_helper(parent)
+        text = f"class.{self._attribute(node.attr, parent)}"
+        if is_of_own_class or issubclass(parent, enum.Enum):
+            return text
+
+        defaults = {name: default for name, default, _ in _record_fields(parent)}
+        value = defaults.get(node.attr, inspect.getattr_static(parent, node.attr, None))
+        is_field = any(node.attr in one.marked for one in _layouts(parent))  # a guard may replace it
+        is_data = not is_field and (node.attr.isupper() or is_immutable(value))
+        return f"{text}={any_constant(value)}" if is_data else text
+
+    def _global(self, names: dict[str, Any], name: str) -> str:
+        text = super()._global(names, name)
+        if isinstance(names.get(name), functools.partial):  # `refer` omits its arguments
+            text += self._definition(names, name)
+        return text
 
     def _has_attribute(self, cls: type[Any], name: str) -> bool:
         if issubclass(cls, enum.Enum) and name in cls.__members__:
@@ -360,8 +416,24 @@ class VersionWalk(Walk):
         is_member = issubclass(cls, enum.Enum) and name in cls.__members__
         return cls.__members__[name] if is_member else vars(cls).get(name, _MISSING)
 
-    def _class_constant(self, name: str, value: Any) -> str | None:
-        return any_constant(value) if name.isupper() or is_immutable(value) else None
+    def _class_constant(self, cls: type[Any], name: str, value: Any) -> str | None:
+        """Describes plain data of the state's classes by its value, and anything else by the expression that defines it.
+        A helper may hold settings, which rightly differ between nodes.
+        """
+        if isinstance(value, enum.Enum):
+            self._add_helper(type(value))
+            return any_constant(value)
+        if hasattr(type(value), "__get__"):  # such as the field of a record
+            return None
+
+        state = [self._application.root, *self._application.classes_by_name(self._version)]
+        is_of_state = any(cls in one.__mro__ and self._has(self._application.since.get(one, 0)) for one in state)
+        is_data = is_of_state and (name.isupper() or is_immutable(value))
+        text = (any_constant(value) if is_data else None) or _UNKNOWN
+        if _UNKNOWN in text and (module := sys.modules.get(cls.__module__)):
+            full_name = f"{cls.__qualname__}.{name}"
+            text += self._definition(vars(module), full_name).removeprefix(full_name)
+        return text
 
     def _global_constant(self, value: Any) -> str | None:
         return any_constant(value) if isinstance(value, (int, float, Decimal, timedelta, enum.Enum)) else ""
@@ -381,6 +453,7 @@ class VersionWalk(Walk):
         return super()._tree(node, scope)
 
     def _class(self, cls: Any) -> str:
+        self._add_helper(cls)
         if issubclass(cls, enum.Enum):
             # A command that only names members does not get here. One that iterates or converts sees all of them.
             texts = [f"{name}={any_constant(member)}" for name, member in cls.__members__.items()]
@@ -391,18 +464,23 @@ class VersionWalk(Walk):
 
         # Only a new cluster runs `__init__` of the class itself.
         texts = [] if cls is self._application.root else self._special_methods(cls)
-        is_replicated = "__raftify__" in vars(cls) and cls.__raftify__.layouts
-        defaults = self._state_defaults(layout_of(cls)) if is_replicated else {}
+        defaults = self._state_defaults(layout_of(cls)) if _layouts(cls) else {}
         marked = marked_fields(cls)
         for name, default, factory in _record_fields(cls):
             if name not in marked or self._has(marked[name][1]):
                 made = factory.__name__ if factory in CONSTANT_FACTORIES else self.refer(factory, None)
+                if isinstance(factory, functools.partial):
+                    made = f"{made}{any_constant((factory.args, factory.keywords))}"
                 defaults[name] = made or any_constant(default)
         return " ".join(texts + [f"{name}={text}" for name, text in defaults.items()])
 
     def _state_defaults(self, layout: Layout) -> dict[str, str | None]:
         values = layout.initial | {name: one.default() for name, one in layout.marked.items() if self._has(one.version)}
         return {name: any_constant(values[name]) for name in sorted(values) if name in layout.fields}
+
+
+def _layouts(cls: Any) -> list[Layout]:
+    return list(cls.__raftify__.layouts) if "__raftify__" in vars(cls) else []
 
 
 def _record_fields(cls: Any) -> list[tuple[str, Any, Any]]:
@@ -467,7 +545,7 @@ def any_constant(value: Any) -> str | None:
                 texts.append(f"{name}={any_constant(item)}")
         return f"({','.join(texts)})"
     if isinstance(value, (tuple, list, set, frozenset, dict)):
-        texts = [any_constant(one) or "?" for one in (value.items() if isinstance(value, dict) else value)]
+        texts = [any_constant(one) or _UNKNOWN for one in (value.items() if isinstance(value, dict) else value)]
         return f"({','.join(sorted(texts) if isinstance(value, (set, frozenset)) else texts)})"
     return plain_constant(value)
 

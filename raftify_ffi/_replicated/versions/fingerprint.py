@@ -29,6 +29,7 @@ from ..codec.annotations import kind_at
 from ..codec.values import Codec
 from ..layout import Part
 from ..replicated import ALARM_HANDLER, Interface, layout_of
+from ..signature import Signature
 from .code_hashes import (
     DEFAULT_PREFIX,
     UPGRADE,
@@ -134,7 +135,7 @@ class Application:
                 body = replace(
                     walk.body(max([0, *uses, *changed])),
                     changed=changed,
-                    by_version=self._by_version(cls, roots, signature.function),
+                    by_version=self._by_version(cls, roots, signature),
                     since=since if since > self.oldest else 0,
                 )
                 yield command_name(kind, name), body
@@ -144,12 +145,12 @@ class Application:
         paths = [path for path, owner, _ in self._interface.owners() if owner is cls]
         return [part.cls for path in paths for part in path if part.begins]
 
-    def _by_version(self, cls: type[Any], roots: list[Any], command: Any) -> tuple[tuple[int, str], ...]:
+    def _by_version(self, cls: type[Any], roots: list[Any], signature: Signature) -> tuple[tuple[int, str], ...]:
         hashes = []
         version = self._interface.version
         while version >= self.oldest:
-            walk = VersionWalk(self, cls, version, command)
-            text = walk.hash(roots)
+            walk = VersionWalk(self, cls, version, signature.function)
+            text = walk.hash(roots, _decoded_records(signature))
             hashes.append((walk.valid_from if walk.valid_from > self.oldest else 0, text))
             version = walk.valid_from - 1
         return tuple(hashes)
@@ -206,6 +207,20 @@ class Application:
         markers = [set(changed) for changed in part.layout.changes.values()] or [set()]
         changed = tuple(sorted(set.intersection(*markers)))
         return replace(_of_value(part.layout.initial[name]), changed=changed, since=self.since[part.cls])
+
+
+def _decoded_records(signature: Signature) -> list[tuple[type[Any], int]]:
+    """Returns the classes within a command's arguments, each with the version that added it there, or 0."""
+    added = {one.default.name: one.version for one in signature.additions if not one.default.path}
+    found = []
+    for name, kind in sorted(signature.kinds.items()):
+        if not kind.classes:
+            continue
+        within = types_within(msgspec.inspect.type_info(kind.annotation), since=added.get(name, 0))
+        for inner, _, since in sorted(within, key=lambda one: repr(one[1])):
+            if hasattr(inner, "cls"):
+                found.append((typing.get_origin(inner.cls) or inner.cls, since))
+    return found
 
 
 def _of_value(value: Any) -> Body:

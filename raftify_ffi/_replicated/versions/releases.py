@@ -45,9 +45,9 @@ class Comparison:
         self._name = new.schemas[self._newest].name
         #: The value of `accept_code` for this pair.
         self.hash = new.code.pair_hash(old.code)
-        #: The problems that `accept_code` overrides, and those that it does not.
-        self.of_code = [*self._commands(), *self._activations()]
+        #: The problems that `accept_code` does not override, and those that it does.
         self.of_schema = [*self._schemas(), *self._lost_migrations()]
+        self.of_code = [*self._commands(), *self._activations()]
 
     def problems(self, *, is_accepted: bool) -> list[Change]:
         problems = self.of_schema + ([] if is_accepted else self.of_code)
@@ -108,6 +108,8 @@ class Comparison:
                 yield Change(f"{name} has changed", advice)
             else:
                 advice = f"write {marker}, and keep its old behaviour unless {condition}"
+                if self.of_schema:
+                    advice += " (not needed if it only constructs a record with an added field)"
                 yield Change(f"`{shown_name(name)}` has changed", advice)
 
     def _activations(self) -> Iterator[Change]:
@@ -137,5 +139,7 @@ class Comparison:
             for name, body in self._new.code.bodies(version).items():
                 if version in body.changed and not name.startswith(DEFAULT_PREFIX):
                     yield Change(f"`{shown_name(name)}` has changed in version {version}")
+                elif body.activation == version and name.endswith(UPGRADE):
+                    yield Change(f"`{self._name}` is migrated from its `before=` class in version {version}")
                 elif body.activation == version and not name.startswith(DEFAULT_PREFIX):
                     yield Change(f"`{name}` runs at the activation of version {version}")

@@ -14,7 +14,8 @@ from typing import Any
 class Source(typing.NamedTuple):
     #: The syntax of each function, by its compiled code. Code that was loaded from an earlier state of the file is absent.
     functions: dict[types.CodeType, ast.FunctionDef | ast.Lambda]
-    #: For each top-level name, the assigned expression, or the level, module and name of its import.
+    #: For each top-level name, the assigned expression, or the level, module and name of its import. The attributes
+    #: of classes have names such as `Fees.flat`.
     definitions: dict[str, ast.expr | tuple[int, str, str]]
 
 
@@ -41,8 +42,13 @@ def _parsed(text: str) -> Source | None:
             trees["<lambda>", node.lineno] = None if ("<lambda>", node.lineno) in trees else node
     for code in codes:  # it grows meanwhile
         codes += [one for one in code.co_consts if isinstance(one, types.CodeType)]
+    functions = {code: trees.get((code.co_name, code.co_firstlineno)) for code in codes}
+    return Source({code: tree for code, tree in functions.items() if tree is not None}, _definitions(module.body))
+
+
+def _definitions(body: list[ast.stmt]) -> dict[str, Any]:
     definitions: dict[str, Any] = {}
-    for statement in module.body:
+    for statement in body:
         if isinstance(statement, ast.ImportFrom):
             origin = statement.level, statement.module or ""
             definitions |= {one.asname or one.name: (*origin, one.name) for one in statement.names}
@@ -50,8 +56,9 @@ def _parsed(text: str) -> Source | None:
             targets = statement.targets if isinstance(statement, ast.Assign) else [statement.target]
             names = (one.id for target in targets for one in ast.walk(target) if isinstance(one, ast.Name))
             definitions |= dict.fromkeys(names, statement.value)
-    functions = {code: trees.get((code.co_name, code.co_firstlineno)) for code in codes}
-    return Source({code: tree for code, tree in functions.items() if tree is not None}, definitions)
+        elif isinstance(statement, ast.ClassDef):
+            definitions |= {f"{statement.name}.{name}": one for name, one in _definitions(statement.body).items()}
+    return definitions
 
 
 def syntax_of(function: types.FunctionType) -> ast.FunctionDef | ast.Lambda | None:

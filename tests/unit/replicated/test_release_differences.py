@@ -143,7 +143,7 @@ def test_markers_of_the_active_version_excuse_nothing(load: Load) -> None:
 
 def test_neither_a_new_python_nor_a_new_library_release_is_a_change(load: Load) -> None:
     new = release(load(PROGRAM))
-    assert new.code.id == "d9863d33dcb6"
+    assert new.code.id == "862a9369ec0f"
     recorded_by_0_5_0 = {
         "Hotel.book": "5f4ceb46d17d",
         "Hotel.pass_time": "e551f1d7d514",
@@ -164,3 +164,65 @@ def test_a_migration_is_removed_together_with_the_older_markers(load: Load) -> N
         "`before=` was removed, but `Hotel` still supports version 1; also remove all markers up to version 2"
     ]
     assert problems(old, load(second, {"Annotated[int, Since(2)]": "int"}), 2) == []
+
+
+INDIRECT = """
+import functools, re
+from fractions import Fraction
+class Fees:
+    flat = 101
+    node = str(uuid4())
+    def rate(self): return 102
+    def unused(self): return 201
+class Tax:
+    def due(self): return 103
+class Size(Enum):
+    SMALL = 1
+    #member
+    def price(self): return 104
+    @classmethod
+    def usual(cls): return cls.SMALL
+@dataclass(frozen=True)
+class Plan:
+    days: list[int]
+    nights: int = 105
+@dataclass
+class Stay:
+    nights: int = 106
+    grace: timedelta = field(default_factory=functools.partial(timedelta, 107))
+    @classmethod
+    def usual(cls): return cls()
+@dataclass
+class Guest:
+    age: int
+    def __post_init__(self): assert self.age < 108
+@dataclass
+class Pet:
+    age: int
+    def __post_init__(self): assert self.age < 202
+def tip(cents=109): return cents
+def discount(cents): return cents
+fees = Fees()
+usual_discount = functools.partial(discount, 110)
+class Hotel(Replicated, version=1):
+    text: str = ""
+    tax = Tax()
+    LIMITS = (re.compile("111"), Fraction(1, 112), range(113), Plan([114], 1))
+    EXTRAS = {"tip": tip}
+    @command
+    def book(self, guest: Guest) -> None:
+        self.text = str([fees.flat, fees.rate(), self.tax.due(), Size.usual().price(), Plan.nights, Stay.usual()])
+        self.text += str([fees.node, usual_discount(), self.LIMITS, self.EXTRAS["tip"]()])
+"""
+
+
+@pytest.mark.parametrize("number", range(101, 115))
+def test_a_change_is_noticed_through_helper_classes_and_constants(load: Load, number: int) -> None:
+    assert problems(load(INDIRECT), load(INDIRECT, {str(number): "7"}))[0].startswith(BOOK)
+
+
+def test_what_a_command_does_not_use_of_its_helpers_may_change(load: Load) -> None:
+    pet = {"guest: Guest": "guest: Guest, pet: Annotated[Pet | None, Since(2)] = None"}
+    old = load(INDIRECT)
+    assert problems(old, load(INDIRECT, SECOND, pet, {"201": "7", "202": "7", "#member": "LARGE = 2"})) == []
+    assert release(old).code.id == "cb070ea21917"  # on every Python, and in every later release
