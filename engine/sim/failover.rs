@@ -102,6 +102,21 @@ fn s31_a_silent_death_takes_the_election_timeout() {
 }
 
 #[test]
+fn s31_a_forward_to_a_silent_leader_ends_once_its_successor_commits() {
+    for seed in 0..10 {
+        let (mut world, leader) = running(seed, Profile { resets: 0.0, ..profile(3) });
+        let followers = world.others(leader);
+        world.crash(leader, false, 6 * ELECTION_TIMEOUT);
+        let tokens: Vec<_> = followers.iter().map(|id| world.propose(*id, None).unwrap().0).collect();
+
+        assert!(world.run_until_so(5 * ELECTION_TIMEOUT, |w| w.leader().is_some()));
+        world.run_for(3 * TICK);
+        assert!(tokens.iter().all(|token| world.result(*token).is_some()), "seed {seed}");
+        finish(&mut world);
+    }
+}
+
+#[test]
 fn s31_resets_and_a_refused_minority_depose_no_leader() {
     for (nodes, pre_vote, check_quorum) in [(3, true, true), (5, true, true), (3, false, true), (3, true, false)] {
         let mut profile = profile(nodes);

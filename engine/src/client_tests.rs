@@ -685,3 +685,22 @@ fn a_list_that_names_nobody_is_refused() {
         assert_eq!((error.code, error.field.as_deref()), (ErrorCode::InvalidConfig, Some("addrs")));
     }
 }
+
+#[test]
+fn a_client_stays_with_a_node_that_has_become_the_leader() {
+    in_runtime(async {
+        let own_addr = Arc::new(Mutex::new(None));
+        let hint = Arc::clone(&own_addr);
+        let successor = answering("127.0.0.1:0", None, move |_| {
+            let lost = |addr| Error::not_done(ErrorCode::LeadershipLost, "lost").with_leader(Some((1, addr)));
+            Some(lock(&hint).take().map_or(Ok(Reply::Done), |addr| Err(lost(addr))))
+        })
+        .await;
+        *lock(&own_addr) = Some(successor.addr.clone());
+        let former_leader = scripted(vec![None]).await;
+
+        let mut asker = Asker::new(&[&successor.addr, &former_leader.addr]);
+        asker.ask(propose(), Timeout::Default).await.unwrap();
+        assert!(!lock(&former_leader.asked).contains(&propose()));
+    });
+}

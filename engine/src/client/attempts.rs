@@ -270,6 +270,8 @@ async fn until_final(
             {
                 true
             }
+            // The node had forwarded the request, and has since become the leader.
+            (ErrorCode::LeadershipLost, Some((_, leader))) if *leader == addr => false,
             // The leader is paused or partitioned, and the other nodes will replace it.
             (ErrorCode::Timeout, _) if call.counts_once() => {
                 patience = patience.map(|patience| patience.saturating_mul(2));

@@ -1,7 +1,7 @@
 //! What happens to pending requests when the leader changes (S15, three outcomes).
 //!
 //! A request that was sent to the lost leader gets a grace period, in which that leader may still reply, or the
-//! request may appear in the log. The period ends early once neither can happen (S31, fast failover).
+//! request may appear in the log. The period ends early once neither is to be expected (S31, fast failover).
 
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
@@ -66,8 +66,8 @@ impl Requests {
         }
     }
 
-    /// Ends the grace period of a leader that cannot reply, once an entry of a later term is applied. No entry of an
-    /// earlier term can follow that one.
+    /// Ends the grace period of a dead or silent leader, once an entry of a later term is applied. No entry of an
+    /// earlier term can follow that one. A leader that has only handed over is about to send definite rejections.
     pub(crate) fn end_graces_early(
         &mut self,
         local: &Local,
@@ -81,7 +81,8 @@ impl Requests {
         let Some(applied_term) = consensus.log().known_term(pipeline.applied_index().min(local.core_applied)) else {
             return;
         };
-        let is_over = |grace: &&Grace| !grace.may_reply && grace.term < applied_term;
+        let is_silent = |leader| peers.info(leader).is_some_and(|info| !local.is_recent(info.at));
+        let is_over = |grace: &&Grace| (!grace.may_reply || is_silent(grace.leader)) && grace.term < applied_term;
         let Some(term) = self.graces.iter().filter(is_over).map(|grace| grace.term).max() else { return };
         self.graces.retain(|grace| grace.term > term);
         // The new leader's log may not reach these indexes for a long time.
