@@ -261,7 +261,7 @@ pub unsafe extern "C" fn raftify_client_propose_in_session(
     unsafe {
         call(client, error, |client| {
             let command = (self::token(token)?, Bytes::copy_from_slice(slice(data, len, "data")?));
-            client.client.propose_once(vec![command], timeout(timeout_ms)?)
+            client.client.propose_in_session(vec![command], timeout(timeout_ms)?)
         })
     }
 }
@@ -288,7 +288,7 @@ pub unsafe extern "C" fn raftify_client_propose_in_session_row(
         call(client, error, |client| {
             let timeout = timeout(timeout_ms)?;
             let (data, lens) = (slice(data, len, "data")?, slice(lens, count, "lens")?);
-            client.client.propose_once(row(first_token, data, lens)?, timeout)
+            client.client.propose_in_session(row(first_token, data, lens)?, timeout)
         })
     }
 }

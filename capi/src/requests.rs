@@ -233,7 +233,7 @@ pub unsafe extern "C" fn raftify_propose_in_session(
     unsafe {
         call(node, error, |node| {
             let command = (self::token(token)?, Bytes::copy_from_slice(slice(data, len, "data")?));
-            node.node().propose_once(vec![command], timeout(timeout_ms)?)
+            node.node().propose_in_session(vec![command], timeout(timeout_ms)?)
         })
     }
 }
@@ -261,7 +261,7 @@ pub unsafe extern "C" fn raftify_propose_in_session_row(
         call(node, error, |node| {
             let timeout = timeout(timeout_ms)?;
             let (data, lens) = (slice(data, len, "data")?, slice(lens, count, "lens")?);
-            node.node().propose_once(row(first_token, data, lens)?, timeout)
+            node.node().propose_in_session(row(first_token, data, lens)?, timeout)
         })
     }
 }

@@ -28,7 +28,7 @@ fn before_large_command(profile: Profile) -> (World, u64) {
     let mut world = World::scripted(1, profile);
     let leader = world.settle();
     loop {
-        let (token, command) = world.propose_once(leader, Some(10 * SECOND)).unwrap();
+        let (token, command) = world.propose_in_own_session(leader, Some(10 * SECOND)).unwrap();
         drop(world.outcome(token));
         if fragment_count(command + 1, FRAGMENT_FORMAT) == FRAGMENTS as u64 && !raises(command + 1) {
             world.run_for(SECOND);
@@ -61,7 +61,7 @@ fn s34_a_command_is_applied_once_whichever_fragment_is_the_leaders_last() {
     for count in 1..=FRAGMENTS {
         let (mut world, leader) = before_large_command(profile());
         let follower = world.others(leader)[0];
-        let (token, command) = world.propose_once(follower, Some(20 * SECOND)).unwrap();
+        let (token, command) = world.propose_in_own_session(follower, Some(20 * SECOND)).unwrap();
         run_until_staged(&mut world, leader, count);
         world.crash(leader, true, 5 * SECOND);
         applied_index(world.outcome(token));

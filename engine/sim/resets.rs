@@ -41,7 +41,7 @@ fn results(mut profile: Profile, ask: impl Fn(&mut World, u64) -> Token) -> Vec<
 fn s15_commands_and_reads_survive_a_reset() {
     let requests: [fn(&mut World, u64) -> Token; 3] = [
         |world, node| world.propose(node, DEADLINE).unwrap().0,
-        |world, node| world.propose_once(node, DEADLINE).unwrap().0,
+        |world, node| world.propose_in_own_session(node, DEADLINE).unwrap().0,
         |world, node| world.read(node, DEADLINE).unwrap(),
     ];
     for ask in requests {

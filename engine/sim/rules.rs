@@ -387,7 +387,7 @@ fn s15_commands_that_count_once_outlive_every_leader_but_the_one_that_was_asked(
             let mut asked = Vec::new();
             for round in 0..20 {
                 for id in world.others(leader) {
-                    asked.push(world.propose_once(id, Some(15 * SECOND)).unwrap());
+                    asked.push(world.propose_in_own_session(id, Some(15 * SECOND)).unwrap());
                 }
                 world.run_for((round + seed) % 4 * 300);
             }

@@ -42,7 +42,7 @@ fn fill(world: &mut World, id: u64, left: u64) {
 }
 
 fn write(world: &mut World, id: u64) -> Result<(), Error> {
-    let (token, _) = world.propose_once(id, Some(10 * SECOND)).unwrap();
+    let (token, _) = world.propose_in_own_session(id, Some(10 * SECOND)).unwrap();
     world
         .outcome(token)
         .map(drop)

@@ -81,7 +81,7 @@ fn s35_the_others_finish_the_switch_and_keep_every_command_whenever_the_leader_i
         let mut world = old_cluster(durable);
         let leader = begin_switch(&mut world);
         let others = world.others(leader);
-        let (token, _) = world.propose_once(others[0], Some(30 * SECOND)).unwrap();
+        let (token, _) = world.propose_in_own_session(others[0], Some(30 * SECOND)).unwrap();
         world.run_for(step * world.profile.tick / 3);
         world.kill(leader, true);
         if let Err(error) = world.outcome(token) {

@@ -75,7 +75,7 @@ pub struct ClientOptions {
     pub default_timeout: Duration,
     /// How long the cluster may be without a leader before requests fail, whatever their own timeouts are.
     pub leader_timeout: Option<Duration>,
-    /// Whether all commands go through a session, as those of [`Client::propose_once`] do.
+    /// Whether all commands go through a session, as those of [`Client::propose_in_session`] do.
     pub session: bool,
     /// The address to dial in place of the first one, which still names that node in redirects and certificates.
     pub connect_to: Option<String>,
@@ -121,7 +121,7 @@ impl Client {
             default_timeout: options.default_timeout,
             leader_timeout: options.leader_timeout,
             session: Arc::default(),
-            always_once: options.session,
+            always_in_session: options.session,
         };
         let (inputs, inbox) = mpsc::unbounded_channel();
         let client = Client { inputs, closing: Arc::default(), pending: Arc::default() };
@@ -144,11 +144,11 @@ impl Client {
 
     /// Like [`Self::propose_many`], but sends the proposals through the client's session, so that each is applied
     /// at most once even if it is retried.
-    pub fn propose_once(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
+    pub fn propose_in_session(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
         self.propose(proposals, true, timeout)
     }
 
-    fn propose(&self, proposals: Vec<(Token, Bytes)>, once: bool, timeout: Timeout) -> Result<()> {
+    fn propose(&self, proposals: Vec<(Token, Bytes)>, in_session: bool, timeout: Timeout) -> Result<()> {
         if proposals.len() > MAX_PENDING {
             return Err(Error::not_done(
                 ErrorCode::InvalidArgument,
@@ -159,7 +159,7 @@ impl Client {
             ));
         }
         let bytes = proposals.iter().map(|(_, data)| data.len()).fold(0, usize::saturating_add);
-        self.accept(proposals.len(), bytes, Input::Proposals { proposals, once, timeout })
+        self.accept(proposals.len(), bytes, Input::Proposals { proposals, in_session, timeout })
     }
 
     fn accept(&self, requests: usize, bytes: usize, input: Input) -> Result<()> {

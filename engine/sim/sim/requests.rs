@@ -42,7 +42,7 @@ impl World {
     }
 
     /// Proposes a command as [`World::propose`] does, in the node's own session.
-    pub fn propose_once(&mut self, id: u64, timeout: Option<u64>) -> Option<(Token, u64)> {
+    pub fn propose_in_own_session(&mut self, id: u64, timeout: Option<u64>) -> Option<(Token, u64)> {
         self.propose_next(id, timeout, true)
     }
 
@@ -59,7 +59,7 @@ impl World {
         let Retry { node, command, padding, timeout, once, .. } = retry;
         let data = machine::encode(command, padding as usize).into();
         let token = self.ask_by(node, Op::Propose(retry), timeout, |core, token| match once {
-            true => core.propose_once(vec![(token, data)], timeout),
+            true => core.propose_in_session(vec![(token, data)], timeout),
             false => core.submit(token, Request::Propose(data), timeout),
         })?;
         self.oracle.history.write(command);

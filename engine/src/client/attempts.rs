@@ -98,7 +98,7 @@ impl ClientCall<'_> {
         self.is_query() && error.code == ErrorCode::InvalidArgument && error.committed == Committed::No
     }
 
-    fn counts_once(&self) -> bool {
+    fn is_idempotent(&self) -> bool {
         !matches!(self, ClientCall::CountsEachTime(_))
     }
 
@@ -106,9 +106,9 @@ impl ClientCall<'_> {
     fn goes_on_after(&self, error: &Error) -> bool {
         match error.committed {
             Committed::No => error.retryable() && error.code != ErrorCode::Membership,
-            Committed::Unknown => self.counts_once() && !error.lasting,
+            Committed::Unknown => self.is_idempotent() && !error.lasting,
             // The command was executed; retry to fetch its outcome.
-            Committed::Yes => self.counts_once() && !error.lasting && error.code != ErrorCode::ApplyFailed,
+            Committed::Yes => self.is_idempotent() && !error.lasting && error.code != ErrorCode::ApplyFailed,
         }
     }
 }
@@ -273,7 +273,7 @@ async fn until_final(
             // The node had forwarded the request, and has since become the leader.
             (ErrorCode::LeadershipLost, Some((_, leader))) if *leader == addr => false,
             // The leader is paused or partitioned, and the other nodes will replace it.
-            (ErrorCode::Timeout, _) if call.counts_once() => {
+            (ErrorCode::Timeout, _) if call.is_idempotent() => {
                 patience = patience.map(|patience| patience.saturating_mul(2));
                 cluster.avoid(&addr);
                 cluster.addrs.len() > 1

@@ -13,7 +13,7 @@ use super::backup::{run_transfer, Transfer};
 use super::deadlines::timeout_of;
 use super::fast_path::FastPath;
 use super::repeat::Repeater;
-use super::request::{command_once, see_through, RequestContext, Unfinished};
+use super::request::{command_in_session, see_through, RequestContext, Unfinished};
 use super::search::note_pause;
 use super::shortcut::Guide;
 use crate::error::{Error, ErrorCode, Result};
@@ -43,7 +43,7 @@ pub(super) enum Input {
     Proposals {
         proposals: Vec<(Token, Bytes)>,
         /// Whether each command is applied at most once, even if it is retried.
-        once: bool,
+        in_session: bool,
         timeout: Timeout,
     },
     /// Cancels a request whose caller has stopped waiting.
@@ -185,7 +185,7 @@ impl MainTask {
         let (accepted, route) = (Instant::now(), self.context.cluster.route());
         let ask = |client: &mut Self, token, request: Request, timeout| {
             let request = match request {
-                Request::Propose(data) if client.context.always_once => command_once(data),
+                Request::Propose(data) if client.context.always_in_session => command_in_session(data),
                 request => request,
             };
             let timeout = timeout_of(&request, timeout, client.context.default_timeout);
@@ -199,8 +199,8 @@ impl MainTask {
         for input in inputs.drain(..) {
             match input {
                 Input::Ask { token, request, timeout } => ask(self, token, request, timeout),
-                Input::Proposals { proposals, once, timeout } => {
-                    let request = if once { command_once } else { Request::Propose };
+                Input::Proposals { proposals, in_session, timeout } => {
+                    let request = if in_session { command_in_session } else { Request::Propose };
                     for (token, data) in proposals {
                         ask(self, token, request(data), timeout);
                     }

@@ -36,11 +36,11 @@ pub(super) struct RequestContext {
     pub(super) leader_timeout: Option<Duration>,
     pub(super) session: Arc<Session>,
     /// Whether every command goes through the session.
-    pub(super) always_once: bool,
+    pub(super) always_in_session: bool,
 }
 
 /// Builds the request for a command in the client's session. The sequence number is assigned when it is sent.
-pub(super) fn command_once(data: Bytes) -> Request {
+pub(super) fn command_in_session(data: Bytes) -> Request {
     Request::ProposeInSession(InSession::default(), data)
 }
 

@@ -257,7 +257,7 @@ fn s15_a_client_may_have_commands_of_both_kinds() {
         let lost = Act::Lose(unknown(ErrorCode::LeadershipLost));
         let node = node(&ledger, vec![lost, Act::Answer]).await;
         let mut asker = Asker::of(&[&node.addr], options());
-        asker.client.propose_once(vec![(1, "x".into()), (2, "y".into())], Timeout::Default).unwrap();
+        asker.client.propose_in_session(vec![(1, "x".into()), (2, "y".into())], Timeout::Default).unwrap();
         assert_distinct(completions(&mut asker, 2).await, &ledger);
         asker.client.propose_many(vec![(3, "x".into())], Timeout::Default).unwrap();
         assert_eq!(completions(&mut asker, 1).await, [applied(9).unwrap()]);

@@ -34,7 +34,7 @@ pub(crate) enum Input {
         timeout: Timeout,
     },
     /// Commands that are applied at most once, however often they are retried.
-    ProposalsOnce {
+    ProposalsInSession {
         proposals: Vec<(Token, Bytes)>,
         timeout: Timeout,
     },
@@ -107,7 +107,7 @@ impl Input {
             Input::Request { token, .. } | Input::Join { token, .. } | Input::PrepareStop { token, .. } => {
                 waiting.push(*token)
             }
-            Input::Proposals { proposals, .. } | Input::ProposalsOnce { proposals, .. } => {
+            Input::Proposals { proposals, .. } | Input::ProposalsInSession { proposals, .. } => {
                 waiting.extend(proposals.iter().map(|(token, _)| *token));
             }
             Input::Reads { tokens, .. } => waiting.extend(tokens),

@@ -139,8 +139,8 @@ impl Node {
     /// Besides the errors of [`Node::propose_many`], a completion can fail with `SessionExpired` if the session has
     /// expired and it is impossible to tell whether the command was applied, or with `ResultLost` if it was applied
     /// but its result is no longer stored.
-    pub fn propose_once(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
-        self.submit_proposals(proposals, |proposals| Input::ProposalsOnce { proposals, timeout })
+    pub fn propose_in_session(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
+        self.submit_proposals(proposals, |proposals| Input::ProposalsInSession { proposals, timeout })
     }
 
     fn submit_proposals(
@@ -163,7 +163,7 @@ impl Node {
 
     /// Cancels accepted requests whose callers have stopped waiting. Each completes with `Closed`, unless it
     /// already has a reply. A request that has reached a leader still proceeds; one that has not is never sent. A
-    /// command from [`Node::propose_once`] is not retried, and cannot be applied after a later one.
+    /// command from [`Node::propose_in_session`] is not retried, and cannot be applied after a later one.
     pub fn withdraw(&self, tokens: Vec<Token>) -> Result<()> {
         self.check_process()?;
         self.0.inbox.send(Input::Withdraw(tokens))

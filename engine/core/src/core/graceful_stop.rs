@@ -21,7 +21,7 @@ impl Core {
             return self.requests.answer(token, Err(error));
         }
         // The commands that were submitted earlier in this turn still get their chance.
-        self.send_own_commands();
+        self.send_session_commands();
         self.flush_proposals();
         self.stop = Some(GracefulStop::begin(&self.local, token, timeout));
         self.snapshots.keep_log_for_restart();

@@ -28,10 +28,10 @@ pub(crate) enum Proposed {
 
 impl Core {
     /// Queues the waiting commands of this node's session, if a leader takes them. Returns whether there are any.
-    pub(super) fn send_own_commands(&mut self) -> bool {
-        self.requests.has_own_commands()
+    pub(super) fn send_session_commands(&mut self) -> bool {
+        self.requests.has_session_commands()
             && self.reaches_leader()
-            && self.requests.release_own_commands(&self.local, &self.consensus, &self.pipeline)
+            && self.requests.release_session_commands(&self.local, &self.consensus, &self.pipeline)
     }
 
     /// Whether this node is a leader that currently accepts proposals. The bootstrap entry must exist,

@@ -155,8 +155,8 @@ impl Core {
 
     /// Like [`Core::propose`], but retries each command until its deadline, as long as its outcome can still
     /// be determined. Each is still applied at most once (`own_session`).
-    pub fn propose_once(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
-        self.take_commands(proposals, timeout, Operation::once);
+    pub fn propose_in_session(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
+        self.take_commands(proposals, timeout, Operation::in_own_session);
     }
 
     fn take_commands(

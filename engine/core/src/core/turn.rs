@@ -114,7 +114,7 @@ impl Core {
             let mut entries = self.own_entries();
             self.roll_calls.append_if_due(&self.local, &self.consensus, &self.peers, &mut entries);
             self.append_own(entries);
-            self.send_own_commands();
+            self.send_session_commands();
             self.flush_proposals();
             self.run_prepare_step();
             self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
@@ -135,7 +135,7 @@ impl Core {
             self.requests.end_graces_early(&self.local, &self.consensus, &self.peers, &self.pipeline);
             let follows_log = self.follows_log();
             self.queries.ask_machine(&self.local, &self.pipeline, &mut self.requests, &mut self.out, follows_log);
-            if self.send_own_commands() {
+            if self.send_session_commands() {
                 self.flush_proposals();
             }
             self.run_prepare_step();

@@ -87,8 +87,8 @@ impl Requests {
         self.graces.retain(|grace| grace.term > term);
         // The new leader's log may not reach these indexes for a long time.
         let is_overwritten = |request: &u64| match self.pending.get(*request) {
-            // `own_commands` retries these.
-            Some(Pending { operation: Operation::Once(_), .. }) => false,
+            // `session_commands` retries these.
+            Some(Pending { operation: Operation::InOwnSession(_), .. }) => false,
             Some(&Pending { state: RequestState::Appended { index, term: at, .. }, .. }) => {
                 at <= term && index > local.core_applied
             }
@@ -105,7 +105,7 @@ impl Requests {
     /// with the next leader.
     fn give_up_term(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, term: u64) {
         let is_given_up = |pending: &Pending| match pending.state {
-            _ if matches!(pending.operation, Operation::Once(_)) => false,
+            _ if matches!(pending.operation, Operation::InOwnSession(_)) => false,
             RequestState::Forwarded { term: at } | RequestState::Appended { term: at, committed: false, .. } => {
                 at <= term
             }

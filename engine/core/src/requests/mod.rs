@@ -23,7 +23,6 @@ mod forward_tests;
 pub(super) mod leader_transfer;
 mod lost_leader;
 pub(super) mod operation;
-mod own_commands;
 pub(super) mod own_session;
 #[cfg(test)]
 mod own_session_tests;
@@ -38,6 +37,7 @@ mod replies;
 mod resend;
 #[cfg(test)]
 mod resend_tests;
+mod session_commands;
 pub(super) mod tickets;
 mod timeouts;
 pub(super) mod watches;
@@ -55,7 +55,7 @@ use crate::types::error::{Committed, Error, ErrorCode, Result};
 use crate::types::request::{Completion, MemberChange, Reply, Token};
 use deadlines::Deadlines;
 use lost_leader::Grace;
-use operation::{OnceCommand, Operation};
+use operation::{Operation, SessionCommand};
 use own_session::OwnSession;
 use pending::{Pending, PendingBytes, PendingRequests, RequestState};
 use watches::Watches;
@@ -241,7 +241,7 @@ impl Requests {
                 self.joining.push(request);
                 self.leaving = false;
             }
-            Operation::Once(_) => self.own.wait(request),
+            Operation::InOwnSession(_) => self.own.wait(request),
             _ => self.unsent.push_back(request),
         }
         let caller_timeout = match &operation {
@@ -290,7 +290,7 @@ impl Requests {
             self.appended.remove(&index);
         }
         match &pending.operation {
-            Operation::Once(OnceCommand { name: Some(name), .. }) => self.own.end(*name),
+            Operation::InOwnSession(SessionCommand { name: Some(name), .. }) => self.own.end(*name),
             Operation::Query(_) => self.query_count = self.query_count.saturating_sub(1),
             Operation::Watch(query) => self.watches.remove(query, request),
             _ => {}
@@ -394,7 +394,7 @@ fn fate(pending: &Pending) -> Committed {
         _ => Committed::Unknown,
     };
     match &pending.operation {
-        Operation::Once(command) => command.earlier.and(last),
+        Operation::InOwnSession(command) => command.earlier.and(last),
         _ => last,
     }
 }

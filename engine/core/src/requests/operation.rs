@@ -18,7 +18,7 @@ pub(crate) enum Operation {
     Command(Bytes),
     InSession(InSession, Bytes),
     /// A command of this node's own session.
-    Once(OnceCommand),
+    InOwnSession(SessionCommand),
     OpenSession,
     CloseSession(u64),
     ReserveId(String),
@@ -41,7 +41,7 @@ pub(crate) enum Operation {
 
 /// An at-most-once command from this node's application.
 #[derive(Debug)]
-pub(crate) struct OnceCommand {
+pub(crate) struct SessionCommand {
     pub data: Bytes,
     /// The session and the number of the command, once it has them.
     pub name: Option<CommandName>,
@@ -51,7 +51,7 @@ pub(crate) struct OnceCommand {
     pub overtaken: bool,
 }
 
-impl OnceCommand {
+impl SessionCommand {
     /// Ends the current attempt. Its absence from this node's log proves nothing if a snapshot overtook it.
     pub fn end_attempt(&mut self) {
         if std::mem::take(&mut self.overtaken) {
@@ -87,14 +87,14 @@ impl ProposalPayload {
 
 impl Operation {
     /// Returns a command that is applied at most once, however often it is retried.
-    pub fn once(data: Bytes) -> Self {
-        Operation::Once(OnceCommand { data, name: None, earlier: Committed::No, overtaken: false })
+    pub fn in_own_session(data: Bytes) -> Self {
+        Operation::InOwnSession(SessionCommand { data, name: None, earlier: Committed::No, overtaken: false })
     }
 
     /// Whether the session table decides if the command is applied. If so, its entry can be committed without
     /// being applied.
     pub fn is_in_session(&self) -> bool {
-        matches!(self, Operation::InSession(..) | Operation::Once(_))
+        matches!(self, Operation::InSession(..) | Operation::InOwnSession(_))
     }
 
     /// Returns the size in bytes of the user's command or query. Watches are accounted for separately, by
@@ -104,7 +104,7 @@ impl Operation {
             Operation::Query(PendingQuery { data, .. })
             | Operation::Command(data)
             | Operation::InSession(_, data)
-            | Operation::Once(OnceCommand { data, .. }) => data.len() as u64,
+            | Operation::InOwnSession(SessionCommand { data, .. }) => data.len() as u64,
             _ => 0,
         }
     }
@@ -123,7 +123,7 @@ impl Operation {
                 place = Some(*at);
                 (EntryKind::CommandInSession, take_data(data))
             }
-            Operation::Once(command) => {
+            Operation::InOwnSession(command) => {
                 let attempt = Attempt { retry: command.earlier != Committed::No, ..Attempt::default() };
                 place = Some(InSession { attempt, ..own.place(command.name?) });
                 (EntryKind::CommandInSession, command.data.clone())

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!                   has a number       leader known
-//!   propose_once ─► waiting ─────────► unsent ─────► Forwarded, Appended ─► applied and answered
+//!   propose_in_session ─► waiting ─────────► unsent ─────► Forwarded, Appended ─► applied and answered
 //!                      ▲                                   │
 //!                      └── leader lost, answer lost, … ◄───┘
 //! ```

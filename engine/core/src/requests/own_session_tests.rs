@@ -84,7 +84,7 @@ impl Node {
     }
 
     fn call(&mut self, tokens: impl IntoIterator<Item = Token>, timeout: Option<u64>) {
-        self.core.propose_once(tokens.into_iter().map(|token| (token, "x".into())).collect(), timeout);
+        self.core.propose_in_session(tokens.into_iter().map(|token| (token, "x".into())).collect(), timeout);
         self.go_on();
     }
 
@@ -312,7 +312,7 @@ fn a_leader_drops_a_withdrawn_command_that_arrives_after_a_later_one() {
     let mut member = Node::following().with_session().core;
     let forward = |token| {
         member.withdraw(&HashSet::from([3]));
-        member.propose_once(vec![(token, "x".into())], None);
+        member.propose_in_session(vec![(token, "x".into())], None);
         forwarded(&mut member).remove(0)
     };
     let [_, withdrawn, later] = [2, 3, 4].map(forward);

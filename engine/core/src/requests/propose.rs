@@ -68,8 +68,10 @@ impl Requests {
     /// Whether a leader has a command of this node, whose result comes from applying its entry here.
     pub(crate) fn awaits_entries(&self) -> bool {
         self.pending.iter().any(|(_, pending)| {
-            let is_command =
-                matches!(pending.operation, Operation::Command(_) | Operation::InSession(..) | Operation::Once(_));
+            let is_command = matches!(
+                pending.operation,
+                Operation::Command(_) | Operation::InSession(..) | Operation::InOwnSession(_)
+            );
             is_command && pending.state != RequestState::Unsent
         })
     }

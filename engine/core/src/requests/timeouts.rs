@@ -119,7 +119,7 @@ impl Requests {
             let operation = match pending.operation {
                 Operation::Read => "the read",
                 Operation::Query(_) | Operation::Watch(_) => "the query",
-                Operation::Command(_) | Operation::InSession(..) | Operation::Once(_) => "the proposal",
+                Operation::Command(_) | Operation::InSession(..) | Operation::InOwnSession(_) => "the proposal",
                 Operation::OpenSession | Operation::CloseSession(_) => "the session",
                 Operation::Snapshot => "the snapshot",
                 Operation::Admin(command) => command.noun(),

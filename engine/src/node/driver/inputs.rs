@@ -22,9 +22,9 @@ impl Driver {
                 let timeout = self.take_proposals(&proposals, timeout);
                 self.core.propose(proposals, timeout);
             }
-            Input::ProposalsOnce { proposals, timeout } => {
+            Input::ProposalsInSession { proposals, timeout } => {
                 let timeout = self.take_proposals(&proposals, timeout);
-                self.core.propose_once(proposals, timeout);
+                self.core.propose_in_session(proposals, timeout);
             }
             Input::Withdraw(tokens) => self.core.withdraw(&tokens.into_iter().collect()),
             Input::Request { token, mut request, timeout } => {

@@ -20,7 +20,7 @@ fn is_unsettled(pending: &Pending, term: u64) -> bool {
 impl Requests {
     /// Records that the leader did not log this request's current attempt, so no snapshot includes it.
     pub(crate) fn not_logged(&mut self, request: u64) {
-        if let Some(Pending { operation: Operation::Once(command), .. }) = self.pending.get_mut(request) {
+        if let Some(Pending { operation: Operation::InOwnSession(command), .. }) = self.pending.get_mut(request) {
             command.overtaken = false;
         }
     }
@@ -29,7 +29,7 @@ impl Requests {
     /// to a leader of an earlier term than this and have not turned up in the log.
     fn unsettled(&self, term: u64) -> impl Iterator<Item = u64> + '_ {
         let ours = move |request: &u64, pending: &Pending| {
-            matches!(pending.operation, Operation::Once(_)) || self.own.opening == Some(*request)
+            matches!(pending.operation, Operation::InOwnSession(_)) || self.own.opening == Some(*request)
         };
         let pending = self.pending.iter();
         pending.filter(move |(request, p)| is_unsettled(p, term) && ours(request, p)).map(|(request, _)| request)
@@ -41,19 +41,19 @@ impl Requests {
     }
 
     /// Whether this node's session has a command to send, or an outcome to resolve.
-    pub(crate) fn has_own_commands(&self) -> bool {
+    pub(crate) fn has_session_commands(&self) -> bool {
         !self.own.waiting.is_empty() || !self.own.again.is_empty() || self.own.unsettled.is_some()
     }
 
     /// Assigns sequence numbers to waiting commands and queues them for sending, oldest first. The first
     /// command opens the session. Returns whether there is anything to send.
-    pub(crate) fn release_own_commands(
+    pub(crate) fn release_session_commands(
         &mut self,
         local: &Local,
         consensus: &Consensus,
         pipeline: &ApplyPipeline,
     ) -> bool {
-        self.settle_own_commands(consensus, pipeline);
+        self.settle_session_commands(consensus, pipeline);
         let Requests { own, pending, unsent, .. } = self;
         if own.paused || own.unsettled.is_some() {
             return false;
@@ -65,7 +65,7 @@ impl Requests {
         let before = unsent.len();
         while let Some(request) = own.waiting.front().copied() {
             // The request may have finished in the meantime, or appeared in the log after all.
-            if let Some(Pending { operation: Operation::Once(command), state: RequestState::Unsent, .. }) =
+            if let Some(Pending { operation: Operation::InOwnSession(command), state: RequestState::Unsent, .. }) =
                 pending.get_mut(request)
             {
                 if command.name.is_none() {
@@ -86,7 +86,7 @@ impl Requests {
     /// Retries the commands that were sent to an earlier leader but never reached the log. Once an entry from
     /// the current term is queued for the state machine, no entry from an earlier term can follow. A command
     /// that has not appeared by then never will.
-    fn settle_own_commands(&mut self, consensus: &Consensus, pipeline: &ApplyPipeline) {
+    fn settle_session_commands(&mut self, consensus: &Consensus, pipeline: &ApplyPipeline) {
         let Some(term) = self.own.unsettled else { return };
         if consensus.log().known_term(pipeline.queued()).is_none_or(|reached| reached < term) {
             return;
@@ -98,14 +98,14 @@ impl Requests {
                 self.own.opening = None;
                 self.forget(request);
             } else {
-                self.retry_own_command(request);
+                self.retry_session_command(request);
             }
         }
     }
 
-    fn retry_own_command(&mut self, request: u64) {
+    fn retry_session_command(&mut self, request: u64) {
         if let Some(pending) = self.pending.get_mut(request) {
-            if let Operation::Once(command) = &mut pending.operation {
+            if let Operation::InOwnSession(command) = &mut pending.operation {
                 command.end_attempt();
             }
             pending.state = RequestState::Unsent;
@@ -126,7 +126,7 @@ impl Requests {
     /// in flight.
     pub(crate) fn own_session_overtaken(&mut self) {
         for pending in self.pending.values_mut() {
-            if let Operation::Once(command) = &mut pending.operation {
+            if let Operation::InOwnSession(command) = &mut pending.operation {
                 command.overtaken |= pending.state != RequestState::Unsent;
             }
         }
@@ -148,9 +148,9 @@ impl Requests {
     /// Requeues a command that the leader definitely rejected. Returns false if the request is not part of
     /// this node's session.
     pub(crate) fn own_command_refused(&mut self, request: u64) -> bool {
-        let ours = self.pending.get(request).is_some_and(|p| matches!(p.operation, Operation::Once(_)));
+        let ours = self.pending.get(request).is_some_and(|p| matches!(p.operation, Operation::InOwnSession(_)));
         if ours {
-            self.retry_own_command(request);
+            self.retry_session_command(request);
             self.own.paused = true;
         }
         ours
@@ -165,7 +165,7 @@ impl Requests {
             (own.opening, own.paused) = (None, true);
             return Some(error);
         }
-        let Some(Pending { operation: Operation::Once(command), .. }) = pending.get_mut(request) else {
+        let Some(Pending { operation: Operation::InOwnSession(command), .. }) = pending.get_mut(request) else {
             return Some(error);
         };
         command.end_attempt();
@@ -187,7 +187,7 @@ impl Requests {
         if again {
             command.earlier = all;
             own.paused |= !matches!(error.code, ErrorCode::LeadershipLost | ErrorCode::ResultLost);
-            self.retry_own_command(request);
+            self.retry_session_command(request);
             return None;
         }
         if all != error.committed {
