@@ -124,11 +124,14 @@ test-upstream: $(TOOLS) ## deep: regenerate tests/data/upstream with the raftify
 # compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
 # sources the current time.
 OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1 8c29328
+# As in the development build, only checksums and compression are optimised.
+OLDER_PROFILE := --config profile.dev.opt-level=0 --config profile.dev.debug=0 \
+	$(foreach crate,crc-fast crc32c lz4_flex memchr xxhash-rust,--config profile.dev.package.$(crate).opt-level=2)
 $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	rm -rf $(@D)
 	mkdir -p $(@D)
 	git archive $* | tar -xm -C $(@D)
-	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi $(foreach crate,core engine,--config profile.dev.package.raftify-$(crate).opt-level=0) --target-dir $(dir $(@D))target
+	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi $(OLDER_PROFILE) --target-dir $(dir $(@D))target
 	cp $(dir $(@D))target/debug/libraftify_capi.[sd][oy]* $(@D)/raftify_ffi
 	$(BIN)/python $(@D)/raftify_ffi/_build_ffi.py
 	@touch $@
