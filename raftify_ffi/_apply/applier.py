@@ -35,7 +35,7 @@ from typing import Any, Final, NoReturn
 from .._bridge.completions import NO_TOKEN, Run, Waiters
 from .._errors import ApplyError, Closed, Refused
 from .._ffi.logs import NodeLog
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode
 from .._model.reentrancy import enter_store
 from .._model.store import contiguous_bytes
 from .._model.store_interface import Batch, Store
@@ -79,7 +79,7 @@ class Applier:
 
     def __init__(
         self,
-        node: Pointer,
+        node: NativeNode,
         log: NodeLog,
         store: Store,
         stop_on_error: bool,
@@ -128,7 +128,7 @@ class Applier:
         self._tasks = tasks or TaskReports()
 
         if store.quota is not None and store.quota.judged_command_size:
-            self._replies.set("prepare_command_size", str(store.quota.judged_command_size))
+            self._replies.send_prepare_command_size(store.quota.judged_command_size)
         self._preparer = Preparer(store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
         self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log)

@@ -8,7 +8,21 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from .._errors import QuotaExceeded, Refused
-from .._ffi.library import lib
+from .._ffi.constants import (
+    PREPARE_DISK,
+    PREPARE_DRAINING,
+    PREPARE_FULL,
+    PREPARE_INTERRUPTED,
+    VERDICT_FRAGMENT,
+    VERDICT_FULL,
+    VERDICT_LOG,
+    VERDICT_REJECT,
+    VERDICT_REJECT_IMMEDIATELY,
+    VERDICT_REPLY,
+    VERDICT_REPLY_IMMEDIATELY,
+    VERDICT_REWRITE,
+    VERDICT_WAIT,
+)
 from .._ffi.logs import NodeLog
 from .._model.prepare import FULL, WAIT, DiskRoom, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from .._model.store_interface import Store
@@ -23,8 +37,8 @@ _DISK: Final = struct.Struct("<QQQ")
 _NO_TIMEOUT: Final = (1 << 64) - 1
 #: The header of a verdict for `raftify_prepare_done`: verdict, len.
 _VERDICT: Final = struct.Struct("<II")
-_LOG: Final = _VERDICT.pack(lib.RAFTIFY_VERDICT_LOG, 0)
-_HOLDS: Final = {WAIT: _VERDICT.pack(lib.RAFTIFY_VERDICT_WAIT, 0), FULL: _VERDICT.pack(lib.RAFTIFY_VERDICT_FULL, 0)}
+_LOG: Final = _VERDICT.pack(VERDICT_LOG, 0)
+_HOLDS: Final = {WAIT: _VERDICT.pack(VERDICT_WAIT, 0), FULL: _VERDICT.pack(VERDICT_FULL, 0)}
 
 
 class Preparer:
@@ -46,11 +60,11 @@ class Preparer:
         time_us, waiting, format, flags = _HEADER.unpack_from(request.data)
         proposals, end = _proposals_of(request)
         disk = None
-        if flags & lib.RAFTIFY_PREPARE_DISK:
+        if flags & PREPARE_DISK:
             for_growth, for_freeing, being_freed = _DISK.unpack_from(request.data, end)
             disk = DiskRoom(for_growth, for_freeing, request.data[end + _DISK.size :].decode(), being_freed)
-        full, draining = bool(flags & lib.RAFTIFY_PREPARE_FULL), bool(flags & lib.RAFTIFY_PREPARE_DRAINING)
-        version, interrupted = request.version or 1, bool(flags & lib.RAFTIFY_PREPARE_INTERRUPTED)
+        full, draining = bool(flags & PREPARE_FULL), bool(flags & PREPARE_DRAINING)
+        version, interrupted = request.version or 1, bool(flags & PREPARE_INTERRUPTED)
         batch = PrepareBatch(
             proposals, time_us / 1e6, version, format, full, waiting, self._wake, draining, disk, interrupted
         )
@@ -102,21 +116,21 @@ def _pack(verdict: Verdict, command: bytes) -> bytes:
     if verdict is command:
         return _LOG
     if isinstance(verdict, bytes):
-        return _VERDICT.pack(lib.RAFTIFY_VERDICT_REWRITE, len(verdict)) + verdict
+        return _VERDICT.pack(VERDICT_REWRITE, len(verdict)) + verdict
     if isinstance(verdict, Reply):
-        return _VERDICT.pack(lib.RAFTIFY_VERDICT_REPLY, len(verdict.result)) + verdict.result
+        return _VERDICT.pack(VERDICT_REPLY, len(verdict.result)) + verdict.result
     if isinstance(verdict, Immediate):
         if isinstance(verdict.outcome, Reply):
-            kind, data = lib.RAFTIFY_VERDICT_REPLY_IMMEDIATELY, verdict.outcome.result
+            kind, data = VERDICT_REPLY_IMMEDIATELY, verdict.outcome.result
         else:
-            kind, data = lib.RAFTIFY_VERDICT_REJECT_IMMEDIATELY, verdict.outcome.to_text().encode("utf-8", "replace")
+            kind, data = VERDICT_REJECT_IMMEDIATELY, verdict.outcome.to_text().encode("utf-8", "replace")
         return _VERDICT.pack(kind, len(data)) + data
     if isinstance(verdict, Fragment):
-        return _VERDICT.pack(lib.RAFTIFY_VERDICT_FRAGMENT, len(verdict.data)) + verdict.data
+        return _VERDICT.pack(VERDICT_FRAGMENT, len(verdict.data)) + verdict.data
     if isinstance(verdict, QuotaExceeded):
         text = str(verdict).encode("utf-8", "replace")
-        return _VERDICT.pack(lib.RAFTIFY_VERDICT_FULL, len(text)) + text
+        return _VERDICT.pack(VERDICT_FULL, len(text)) + text
     if isinstance(verdict, Exception):
         text = (verdict.to_text() if isinstance(verdict, Refused) else text_of(verdict)).encode("utf-8", "replace")
-        return _VERDICT.pack(lib.RAFTIFY_VERDICT_REJECT, len(text)) + text
+        return _VERDICT.pack(VERDICT_REJECT, len(text)) + text
     return _HOLDS[verdict]

@@ -21,9 +21,8 @@ from functools import partial
 from typing import Any
 
 from .._errors import Closed, RaftError, Refused
-from .._ffi.library import lib
 from .._ffi.logs import NodeLog
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode
 from .._model.call_format import name_of_call
 from .._model.store import contiguous_bytes
 from .._util.tracebacks import drop_tracebacks
@@ -35,7 +34,7 @@ from .scheduler import TURN_SECONDS
 class Queries:
     """Answers the queries of one node. Used on the home loop only."""
 
-    def __init__(self, node: Pointer, query: Callable[..., Any], applier: Applier, log: NodeLog) -> None:
+    def __init__(self, node: NativeNode, query: Callable[..., Any], applier: Applier, log: NodeLog) -> None:
         self._node = node
         self._query = query
         self._applier = applier
@@ -137,7 +136,7 @@ class Queries:
         data = b"" if answer is None else contiguous_bytes(answer)
         if data is None:
             raise TypeError(f"query must return bytes, a contiguous buffer or None, not {type(answer).__name__}")
-        self._tell(token, 0, data)
+        self._reply(token, data, failed=False)
 
     def _failed(self, token: int, error: BaseException) -> None:
         threads = self._applier.scheduler.threads
@@ -152,11 +151,11 @@ class Queries:
         else:
             self._log.debug("a query raised %s", text, exc_info=error)
         drop_tracebacks(error)
-        self._tell(token, 1, text.encode("utf-8", "replace"))
+        self._reply(token, text.encode("utf-8", "replace"), failed=True)
 
-    def _tell(self, token: int, failed: int, data: bytes) -> None:
+    def _reply(self, token: int, data: bytes, *, failed: bool) -> None:
         try:
-            self._node.call(lib.raftify_answer, token, failed, data, len(data))
+            self._node.answer(token, data, failed=failed)
         except RaftError:
             pass  # the node is stopping, which also ends the query
 

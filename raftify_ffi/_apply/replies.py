@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import struct
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final, ParamSpec
 
 from .._errors import RaftError
-from .._ffi.library import lib
+from .._ffi.digest import NativeDigest
 from .._ffi.logs import NodeLog
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode
 
-#: The header of an outcome for `raftify_apply_told_packed`: index, failed, len. The payload follows.
+P = ParamSpec("P")
+
+#: The header of an outcome for `NativeNode.apply_done`: index, failed, len. The payload follows.
 OUTCOME: Final = struct.Struct("<QII")
 _OVERHEAD_STEP_BYTES: Final = 256 << 10
 #: The maximum length of an exception message sent to other nodes.
@@ -28,7 +31,7 @@ def text_of(error: BaseException) -> str:
 class Replies:
     """Sends one node's replies to the library. Used on the home loop only."""
 
-    def __init__(self, node: Pointer, log: NodeLog) -> None:
+    def __init__(self, node: NativeNode, log: NodeLog) -> None:
         self._node = node
         self._log = log
         self._sent_state_size: int | None = None
@@ -41,57 +44,55 @@ class Replies:
             room = 1 << max(room, 0).bit_length() >> 1
         if room != self._sent_room:
             self._sent_room = room
-            self.set("prepare_room", "" if room is None else str(room))
+            self._send(self._node.report_prepare_room, room)
 
     def send_snapshot_overhead(self, size: int) -> None:
         """Reports the bytes that a snapshot has beyond the state's size. They are rounded, so they rarely change."""
         size &= -_OVERHEAD_STEP_BYTES
         if size != self._sent_overhead:
             self._sent_overhead = size
-            self.set("snapshot_overhead", str(size))
+            self._send(self._node.report_snapshot_overhead, size)
 
-    def set(self, setting: str, value: str) -> None:
-        self._call_library(lib.raftify_node_set, setting.encode(), len(setting), value.encode(), len(value))
+    def send_prepare_command_size(self, size: int) -> None:
+        self._send(self._node.set_prepare_command_size, size)
 
     def send_state_size(self, size: int) -> None:
         if size != self._sent_state_size:
             self._sent_state_size = size
-            self._call_library(lib.raftify_report_state_size, size)
+            self._send(self._node.report_state_size, size)
 
     def prepared(self, request: int, answer: tuple[bytes, bool]) -> None:
         verdicts, in_transaction = answer
-        done = lib.raftify_prepare_done_in_transaction if in_transaction else lib.raftify_prepare_done
-        self._call_library(done, request, verdicts, len(verdicts))
+        self._send(self._node.prepare_done, request, verdicts, in_transaction)
 
     def wake_waiting(self) -> None:
         """Asks for the commands that are waiting in the prepare step."""
-        self._call_library(lib.raftify_prepare_wake)
+        self._send(self._node.prepare_wake)
 
     def applied(self, request: int, outcomes: bytes) -> None:
         """Reports a batch as applied. `outcomes` holds the outcomes that the library asked for."""
-        self._call_library(lib.raftify_apply_told_packed, request, outcomes, len(outcomes))
+        self._send(self._node.apply_done, request, outcomes)
 
     def result(self, request: int, index: int, result: bytes) -> None:
         """Delivers the result of one command of a batch that is still being applied."""
-        self._call_library(lib.raftify_apply_result, request, index, result, len(result))
+        self._send(self._node.apply_result, request, index, result)
 
     def machine_failed(self, request: int, index: int, reason: bytes) -> bool:
         """Reports that the store failed at `index`, which stops the node. Returns False if it had already stopped."""
-        return self._call_library(lib.raftify_machine_failed, request, index, reason, len(reason))
+        return self._send(self._node.machine_failed, request, index, reason)
 
     def snapshot_done(self, request: int, error: BaseException | None) -> None:
-        reason = b"" if error is None else text_of(error).encode("utf-8", "replace")
-        self._call_library(lib.raftify_snapshot_done, request, int(error is not None), reason, len(reason))
+        self._send(self._node.snapshot_done, request, None if error is None else text_of(error))
 
-    def digest_done(self, request: int, digest: Any) -> None:
-        self._call_library(lib.raftify_digest_done, request, digest)
+    def digest_done(self, request: int, digest: NativeDigest) -> None:
+        self._send(self._node.digest_done, request, digest)
 
     def restore_done(self, request: int) -> None:
-        self._call_library(lib.raftify_restore_done, request)
+        self._send(self._node.restore_done, request)
 
-    def _call_library(self, function: Any, *arguments: Any) -> bool:
+    def _send(self, method: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> bool:
         try:
-            self._node.call(function, *arguments)
+            method(*args, **kwargs)
             return True
         except RaftError as error:
             # The node is stopping, and its CLOSED record gives the reason.

@@ -11,8 +11,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
 from typing import Any, Final
 
 from .._errors import Closed
-from .._ffi.library import call, ffi, lib
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode, ReadBuffer
 from .._model.store import contiguous_bytes
 from .._util.allocator import check_headroom
 from .._util.threads import in_thread
@@ -47,16 +46,6 @@ def _chunk(part: object) -> bytes:
     return data
 
 
-def _write_now(node: Pointer, request: int, data: bytes) -> None:
-    # Do not create memoryviews of `data`. If a write fails, the traceback would hold an exported view, and the garbage
-    # collector crashes the process when it finds such a traceback in a cycle (seen with CPython 3.10.13, 3.11.7 and
-    # 3.12.1, but not 3.13.0).
-    start_of = ffi.from_buffer("uint8_t[]", data)
-    for start in range(0, len(data), CHUNK_BYTES):
-        with node as raw:
-            call(lib.raftify_snapshot_chunk, raw, request, start_of + start, min(CHUNK_BYTES, len(data) - start))
-
-
 async def close(chunks: Chunks) -> None:
     """Closes a store's iterator, so that it releases its resources now rather than when garbage collected."""
     if isinstance(chunks, AsyncIterator):
@@ -69,11 +58,11 @@ async def close(chunks: Chunks) -> None:
             end()
 
 
-async def write(node: Pointer, request: int, chunks: Chunks) -> None:
+async def write(node: NativeNode, request: int, chunks: Chunks) -> None:
     """Writes all chunks to the library in order. Small ones are coalesced, since a store may yield single records."""
     if isinstance(chunks, bytes):
         whole = chunks
-        await in_thread(lambda: _write_now(node, request, whole))
+        await in_thread(lambda: node.snapshot_write(request, whole, CHUNK_BYTES))
         return
     gathered = bytearray()
     begun = time.monotonic()
@@ -82,7 +71,7 @@ async def write(node: Pointer, request: int, chunks: Chunks) -> None:
         nonlocal gathered, begun
         if len(gathered) >= least and gathered:
             data, gathered = bytes(gathered), bytearray()
-            await in_thread(lambda: _write_now(node, request, data))
+            await in_thread(lambda: node.snapshot_write(request, data, CHUNK_BYTES))
         elif time.monotonic() - begun < YIELD_INTERVAL_S:
             return
         else:
@@ -117,39 +106,32 @@ async def joined(chunks: Chunks, max_bytes: int) -> bytes | None:
         await close(chunks)
 
 
-def _read_at(node: Pointer, request: int, offset: int, buffer: Any) -> int:
-    count = ffi.new("size_t *")
-    with node as raw:
-        call(lib.raftify_restore_read, raw, request, offset, buffer, CHUNK_BYTES, count)
-    return int(count[0])
-
-
 class Reader:
     """The iterator passed to `restore_chunks`. It yields the snapshot in checksum-verified chunks, supports both
     sync and async iteration, and is valid only during that call.
     """
 
-    def __init__(self, node: Pointer, request: int) -> None:
+    def __init__(self, node: NativeNode, request: int) -> None:
         self._node = node
         self._request = request
         #: Whether a read has failed because the node is stopping.
         self.is_closed = False
         self._offset = 0
-        self._buffer = ffi.new("uint8_t[]", CHUNK_BYTES)
+        self._buffer = ReadBuffer(CHUNK_BYTES)
 
     def __iter__(self) -> Iterator[bytes]:
         return self
 
     def __next__(self) -> bytes:
         try:
-            count = _read_at(self._node, self._request, self._offset, self._buffer)
+            chunk = self._node.restore_read(self._request, self._offset, self._buffer)
         except Closed:
             self.is_closed = True
             raise
-        if count == 0:
+        if not chunk:
             raise StopIteration
-        self._offset += count
-        return bytes(ffi.buffer(self._buffer, count))
+        self._offset += len(chunk)
+        return chunk
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self._read_async()

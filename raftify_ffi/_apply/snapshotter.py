@@ -14,9 +14,8 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from .._errors import Closed, RaftError
-from .._ffi.library import lib
 from .._ffi.logs import NodeLog
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode
 from .._model.store_interface import Store
 from .._model.store_requests import RestoreRequest, SnapshotRequest
 from .._util.allocator import release_free_memory, reserve
@@ -26,13 +25,12 @@ from .scheduler import Scheduler
 
 #: A shorter pause costs a client less than switching nodes does.
 _NOTICEABLE_PAUSE_S: Final = 0.02
-_SETTING: Final = b"machine_paused"
 
 
 class Snapshotter:
     """Serves the library's snapshot and restore requests for one store. The applier's task awaits its methods."""
 
-    def __init__(self, node: Pointer, store: Store, scheduler: Scheduler, replies: Replies, log: NodeLog) -> None:
+    def __init__(self, node: NativeNode, store: Store, scheduler: Scheduler, replies: Replies, log: NodeLog) -> None:
         self._node = node
         self._store = store
         self._scheduler = scheduler
@@ -130,7 +128,7 @@ def is_of_the_store(error: BaseException) -> bool:
 class PauseNotice:
     """Announces the pauses of one node's store."""
 
-    def __init__(self, node: Pointer) -> None:
+    def __init__(self, node: NativeNode) -> None:
         self._node = node
         self._is_announced = False
         self._last_pause_s = 0.0
@@ -152,6 +150,6 @@ class PauseNotice:
 
     def _announce(self, paused: bool) -> None:
         if paused != self._is_announced:
-            self._is_announced, text = paused, b"true" if paused else b"false"
+            self._is_announced = paused
             with suppress(RaftError):  # the node has stopped
-                self._node.call(lib.raftify_node_set, _SETTING, len(_SETTING), text, len(text))
+                self._node.report_paused(paused)

@@ -13,8 +13,7 @@ from .._client.client import RaftServiceClient
 from .._client.client_caller import ClientCaller
 from .._errors import HistoryLost, InvalidArgument, RaftError
 from .._ffi.chunks import Chunk, read_chunks
-from .._ffi.library import lib
-from .._ffi.timeouts import milliseconds
+from .._ffi.client import NativeClient
 from .._model.tls import TlsConfig
 
 
@@ -26,7 +25,7 @@ async def read_log(client: RaftServiceClient, first_index: int, timeout: float |
     """
     caller = caller_of(client)
     assert isinstance(caller, ClientCaller)
-    answer = await caller.request("read_log()", lib.raftify_client_read_log, first_index, milliseconds(timeout))
+    answer = await caller.request("read_log()", NativeClient.read_log, timeout, first_index)
     return replace(next(read_chunks(answer.data)), is_from_new_stream=bool(answer.index))
 
 

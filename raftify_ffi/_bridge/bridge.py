@@ -24,12 +24,15 @@ import warnings
 from _thread import RLock
 from collections import deque
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from .._errors import Closed, Forked, RaftError
+from .._ffi.constants import EVENT_COMPLETION
 from .._ffi.event_queue import Answer, Queue, Record
-from .._ffi.library import call, ffi, lib
+from .._ffi.node import NativeNode
+from .._ffi.runtime import NativeRuntime
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, start_daemon, start_daemon_or_run
 from .completions import TOKENS, Waiters
 from .cross_loop import OtherLoop, OtherLoops, gone
@@ -39,8 +42,6 @@ if TYPE_CHECKING:
     from .open_node import Opening
 
 T = TypeVar("T")
-
-_EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 
 
 class Bridge:
@@ -70,9 +71,7 @@ class Bridge:
         #: Strong references to this package's background tasks, so that they are not garbage collected.
         self._tasks: set[asyncio.Task[Any]] = set()
 
-        slot = ffi.new("raftify_runtime **")
-        call(lib.raftify_runtime_new, slot)
-        self.runtime = slot[0]
+        self.runtime = NativeRuntime()
         self.queue = Queue(loop, self._on_readable)
 
     # ---- incoming records --------------------------------------------------------------------------------------------
@@ -85,17 +84,18 @@ class Bridge:
 
     def _dispatch(self) -> None:
         """Delivers the records to their recipients. After an exception such as Ctrl-C, the rest follow later."""
-        records, waiters, sources = self._records, self.waiters, self.sources
+        records = self._records
+        waiters = self.waiters
         try:
             while records:
                 record = records.popleft()
-                token, index, term, data, source, kind, status, count, _ = record
-                if kind == _EVENT_COMPLETION and token != 0:
-                    failure = None if status == 0 else partial(sources.failure, source, status, data)
+                if record.kind == EVENT_COMPLETION and record.token != 0:
+                    failure = None if record.status == 0 else partial(self.sources.failure, record)
                     # A query reply is the only completion that has a count.
-                    waiters.complete(token, Answer(data, index, term) if count else data, failure)
+                    result = Answer(record.data, record.index, record.term) if record.count else record.data
+                    waiters.complete(record.token, result, failure)
                 else:
-                    sources.deliver(record)
+                    self.sources.deliver(record)
         finally:
             if waiters.elsewhere:
                 waiters.tell_others()
@@ -105,19 +105,21 @@ class Bridge:
     # ---- outgoing requests -------------------------------------------------------------------------------------------
 
     async def request(
-        self, submit: Callable[[int], None], seconds: float | None, withdraw: Callable[[int], None] | None = None
+        self, submit: Callable[[int], None], seconds: float | None, withdraw: Callable[[list[int]], None] | None = None
     ) -> Any:
         """Submits one request to the library and returns its completion data, or the `Answer` for a query.
 
         `submit(token)` submits the request, and raises if it is rejected. `seconds` is the timeout that was passed to
-        the library. `withdraw(token)` withdraws the request if the call is cancelled.
+        the library. `withdraw([token])` withdraws the request if the call is cancelled.
         """
         self.check()
         loop = asyncio.get_running_loop()
         other = self.watch(loop)
         future: asyncio.Future[Any] = loop.create_future()
-        token, waiting = TOKENS.one(), self.waiters.of(loop)
+        token = TOKENS.one()
+        waiting = self.waiters.of(loop)
         waiting[token] = future
+
         try:
             submit(token)
         except BaseException as error:
@@ -125,13 +127,15 @@ class Bridge:
             if isinstance(error, RaftError):
                 await asyncio.sleep(0)  # yield to other tasks first, as in `proposals.py`
             raise
+
         if other is not None:
             other.limit(future, seconds)
         try:
             return await future
         except asyncio.CancelledError:
             if withdraw is not None:
-                withdraw(token)
+                with suppress(RaftError):  # the node or client has stopped, which also ends the request
+                    withdraw([token])
             raise
 
     def check(self) -> None:
@@ -192,11 +196,11 @@ class Bridge:
         """
         self.users.add(user)
 
-    async def open(self, opening: Opening) -> Any:
-        """Starts a node on a worker thread and returns the node pointer."""
+    async def open(self, opening: Opening) -> NativeNode:
+        """Starts a node on a worker thread."""
         self._openings = {other for other in self._openings if not other.is_over()} | {opening}
         try:
-            raw = await in_thread(opening.open)
+            native = await in_thread(opening.open)
         except asyncio.CancelledError:
             # The call keeps running, so it stays in `_openings`.
             opening.abandon()
@@ -205,7 +209,7 @@ class Bridge:
             self._openings.discard(opening)
             raise
         self._openings.discard(opening)
-        return raw
+        return native
 
     async def unregister(self, user: Source, left: Callable[[], None]) -> None:
         """Unregisters a node or client whose native handle has been freed. Called on the home loop.
@@ -295,7 +299,7 @@ class Bridge:
         for opening in openings:
             opening.abandon()
         if all(opening.wait(timeout) for opening in openings) and self.queue.end_thread():
-            lib.raftify_runtime_free(self.runtime)
+            self.runtime.free()
             self.queue.free()
 
     def forked(self) -> None:

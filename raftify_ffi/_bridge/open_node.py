@@ -6,12 +6,13 @@ import platform
 import threading
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from .._capacity.plan import NodePlan
-from .._ffi.library import call, ffi, lib, peer_table
+from .._ffi.config import NativeConfig
+from .._ffi.event_queue import Queue
+from .._ffi.node import NativeNode
+from .._ffi.runtime import NativeRuntime
 from .._model.config import Config
-from .._model.native_config import NativeConfig
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Store
@@ -35,8 +36,8 @@ class Opening:
 
     def __init__(
         self,
-        runtime: Any,
-        queue: Any,
+        runtime: NativeRuntime,
+        queue: Queue,
         config: Config,
         node_id: int,
         addr: str,
@@ -56,21 +57,29 @@ class Opening:
         self._settings = settings
         self._store = store
         self._plan = plan
-        #: Guards `_raw`. Reentrant, because a finalizer may find the event loop closed and abandon everything on it.
-        self._lock = threading.RLock()
-        self._abandoned = False
-        self._raw: Any = None
-        self._back = threading.Event()
         self._directory = directory
 
-    def open(self) -> Any:
+        self._abandoned = False
+        self._node: NativeNode | None = None
+        self._returned = threading.Event()
+
+    def open(self) -> NativeNode:
         try:
             return self._open()
         finally:
-            self._back.set()
+            self._returned.set()
 
-    def _open(self) -> Any:
-        store, plan = self._store, self._plan.memory
+    def _open(self) -> NativeNode:
+        config = NativeConfig(self._engine_settings())
+        peers = None if self._peers is None else {node_id: str(peer) for node_id, peer in self._peers.items()}
+        self._node = NativeNode.start(self._runtime, self._queue, config, self._node_id, self._addr, peers)
+        if self._abandoned:
+            self._node.free()
+        return self._node
+
+    def _engine_settings(self) -> dict[str, object]:
+        store = self._store
+        plan = self._plan.memory
         prepare = "always" if store.prepare_step else "quota" if store.quota else "never"
         settings = {
             "log_cache_size": plan.log_cache,
@@ -87,43 +96,32 @@ class Opening:
             "reserved_prefix": store.reserved_prefix.hex(),
         }
         settings.setdefault("max_buffer_bytes", plan.buffers_for(settings))
+
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
-            settings["state_quota"], settings["enforce_state_quota"] = plan.state_quota, False
+            settings["state_quota"] = plan.state_quota
+            settings["enforce_state_quota"] = False
         if store.switch_version:
             settings["switch_version"] = store.switch_version
             settings["switch_checked_index"] = 0
             settings["switch_blocker"] = "the checks for the switch to pages have not finished yet"
         if learners := learners_of(self._peers or {}):
             settings["initial_learners"] = ",".join(map(str, learners))
+
         check_directory(self._directory, store.kind)
         settings.setdefault("disk_reserve", self._plan.disk(self._directory).reserve)
         settings |= version_settings(store, str(self._directory))
-        config = NativeConfig(settings)
-        addr = self._addr.encode()
-        out = ffi.new("raftify_node **")
-        given = int(self._peers is not None)
-        with peer_table({node_id: str(peer) for node_id, peer in (self._peers or {}).items()}) as peers:
-            call(
-                lib.raftify_node_start, self._runtime, self._queue, config.raw, self._node_id, addr, len(addr),
-                peers if len(peers) else ffi.NULL, len(peers), given, ffi.NULL, out,
-            )  # fmt: skip
-        self._raw = out[0]
-        if self._abandoned:
-            self.abandon()
-        return out[0]
+        return settings
 
     def abandon(self) -> None:
         """Abandons the node being opened, so that it is freed as soon as the call returns. Idempotent."""
         self._abandoned = True
-        with self._lock:
-            raw, self._raw = self._raw, None
-        if raw is not None:
-            lib.raftify_node_free(raw)
+        if self._node is not None:
+            self._node.free()
 
     def wait(self, timeout: float | None) -> bool:
         """Waits for the call to return. Returns False on timeout."""
-        return self._back.wait(timeout)
+        return self._returned.wait(timeout)
 
     def is_over(self) -> bool:
         """Returns whether the call was abandoned and has returned."""
-        return self._abandoned and self._back.is_set()
+        return self._abandoned and self._returned.is_set()

@@ -15,17 +15,16 @@ reporting that it has stopped.
 from __future__ import annotations
 
 import asyncio
-import sys
 from array import array
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, groupby
 from operator import itemgetter, methodcaller
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from .._errors import RaftError
-from .._ffi.library import ffi, lib
-from .._ffi.pointer import Pointer
+from .._ffi.client import NativeClient
+from .._ffi.node import NativeNode
 from .._ffi.timeouts import span
 from .._telemetry.histograms import Measures, ProposeTimer
 from .completions import TOKENS, Batch, Waiters
@@ -38,47 +37,10 @@ if TYPE_CHECKING:
 _MAX_JOINED_BYTES: Final = 4 << 20
 _IS_CANCELLED: Final = methodcaller("cancelled")
 
-assert ffi.sizeof("raftify_proposal") == 24  # three u64: token, data, len (`library.py` has checked the layout)
-
 #: A queued proposal: (timeout in ms, future, command), or (timeout in ms, batch, commands) for `propose_many`.
 Item = tuple[int, "asyncio.Future[bytes] | Batch", "bytes | Sequence[bytes]"]
 #: Commands that are accepted or rejected together: one batch, or the commands of several callers with their futures.
 Part = tuple["Batch | Sequence[asyncio.Future[bytes]]", "Sequence[bytes]"]
-
-
-class ProposalRoute(NamedTuple):
-    """The library functions through which an outbox submits its proposals."""
-
-    propose: Any
-    propose_row: Any
-    #: Withdraws the requests with these tokens.
-    withdraw: Callable[[Pointer, array[int]], None]
-    #: The maximum number of bytes to concatenate for one `propose_row` call. Larger submissions use
-    #: `raftify_propose_many`, which supports only a node's plain proposals.
-    joined_bytes: int = sys.maxsize
-
-
-def _withdraw_from_node(node: Pointer, tokens: array[int]) -> None:
-    node.call(lib.raftify_withdraw, ffi.cast("uint64_t *", ffi.from_buffer(tokens)), len(tokens))
-
-
-def _withdraw_from_client(client: Pointer, tokens: array[int]) -> None:
-    for token in tokens:
-        client.call(lib.raftify_client_withdraw, token)
-
-
-#: A node's plain proposals.
-FROM_NODE: Final = ProposalRoute(lib.raftify_propose, lib.raftify_propose_row, _withdraw_from_node, _MAX_JOINED_BYTES)
-#: A node's at-most-once commands.
-ONCE_FROM_NODE: Final = ProposalRoute(
-    lib.raftify_propose_in_session, lib.raftify_propose_in_session_row, _withdraw_from_node
-)
-#: A client's plain proposals.
-FROM_CLIENT: Final = ProposalRoute(lib.raftify_client_propose, lib.raftify_client_propose_row, _withdraw_from_client)
-#: A client's at-most-once commands.
-ONCE_FROM_CLIENT: Final = ProposalRoute(
-    lib.raftify_client_propose_in_session, lib.raftify_client_propose_in_session_row, _withdraw_from_client
-)
 
 
 class Outbox:
@@ -91,12 +53,11 @@ class Outbox:
         "_batches",
         "_create_future",
         "_futures",
+        "_in_session",
         "_loop",
         "_measures",
-        "_node",
+        "_native",
         "_one_by_one",
-        "_propose",
-        "_route",
         "_timer",
         "_waiters",
         "_waiting",
@@ -107,15 +68,15 @@ class Outbox:
         self,
         loop: asyncio.AbstractEventLoop,
         waiters: Waiters,
-        node: Pointer,
-        route: ProposalRoute,
+        native: NativeNode | NativeClient,
+        in_session: bool,
         measures: Measures | None,
     ) -> None:
-        """`node` points to the node or client that receives the proposals. `measures` is None for a client."""
+        """`native` receives the proposals. `measures` is None for a client."""
         self._measures = measures
         self._timer = None if measures is None else ProposeTimer(measures.propose)
-        self._route = route
-        self._propose = route.propose
+        self._native = native
+        self._in_session = in_session
         self._loop = loop
         #: The loop, if it exposes the id of its thread, as asyncio's loops do.
         self.runs: Any = loop if hasattr(loop, "_thread_id") else _Stopped
@@ -123,7 +84,6 @@ class Outbox:
         self._waiters = waiters
         #: The futures of this event loop, by token.
         self._futures = waiters.of(loop)
-        self._node = node
         #: Queued proposals, in call order. A flush is scheduled whenever this is not empty.
         self._waiting: list[Item] = []
         #: Whether `_waiting` contains any batches.
@@ -238,7 +198,7 @@ class Outbox:
         token = TOKENS.one()
         self._futures[token] = future
         try:
-            self._node.call(self._propose, token, command, len(command), timeout_ms)
+            self._native.propose(token, timeout_ms, command, self._in_session)
         except BaseException as error:
             self._futures.pop(token, None)
             self._refused((future,), error)
@@ -255,23 +215,15 @@ class Outbox:
         """Returns False, and submits nothing, if the commands should be split. A node copies all commands of a call
         into one buffer, which stays in memory as a whole even if the node has room for only one of them.
         """
-        count = len(commands)
         sizes = array("Q", map(len, commands))
-        total = sum(sizes)
-        if total > _MAX_JOINED_BYTES and can_split and self._measures is not None:
-            return False
-        # The buffers have to stay alive until the call has copied them.
-        if total <= self._route.joined_bytes:
-            lens = ffi.cast("uint64_t *", ffi.from_buffer(sizes))
-            self._node.call(self._route.propose_row, tokens[0], b"".join(commands), total, lens, count, timeout_ms)
-            return True
-        table = array("Q", bytes(24 * count))
-        table[0::3] = array("Q", tokens)
-        table[2::3] = sizes
-        data = [ffi.from_buffer(command) for command in commands]
-        table[1::3] = array("Q", [int(ffi.cast("uintptr_t", buffer)) for buffer in data])
-        proposals = ffi.cast("raftify_proposal *", ffi.from_buffer(table))
-        self._node.call(lib.raftify_propose_many, proposals, count, timeout_ms)
+        if sum(sizes) > _MAX_JOINED_BYTES and isinstance(self._native, NativeNode):
+            if can_split:
+                return False
+            if not self._in_session:
+                self._native.propose_many(tokens[0], timeout_ms, commands)
+                return True
+
+        self._native.propose_row(tokens[0], timeout_ms, b"".join(commands), sizes, self._in_session)
         return True
 
     def give_up(self, waiter: asyncio.Future[bytes] | Batch) -> None:
@@ -285,13 +237,13 @@ class Outbox:
             self._loop.call_soon(withdrawals.flush)
 
     def _withdraw(self, given_up: set[asyncio.Future[bytes] | Batch]) -> None:
-        tokens = array("Q", [token for token, waiter in self._futures.copy().items() if waiter in given_up])
+        tokens = [token for token, waiter in self._futures.copy().items() if waiter in given_up]
         for waiter in given_up:
             if isinstance(waiter, Batch):
                 tokens.extend(range(waiter.first, waiter.end))
         if tokens:
             try:
-                self._route.withdraw(self._node, tokens)
+                self._native.withdraw(tokens)
             except RaftError:
                 pass  # the node or client has stopped, so nothing is retried
 
@@ -305,12 +257,12 @@ class DistantOutbox(Outbox):
         self,
         other: OtherLoop,
         waiters: Waiters,
-        node: Pointer,
-        route: ProposalRoute,
+        native: NativeNode | NativeClient,
+        in_session: bool,
         measures: Measures | None,
         default: float,
     ) -> None:
-        super().__init__(other.loop, waiters, node, route, measures)
+        super().__init__(other.loop, waiters, native, in_session, measures)
         self._other = other
         #: The default timeout in seconds.
         self._default = default
@@ -365,7 +317,12 @@ class _NoOutbox:
 
 
 def outbox_of(
-    outboxes: Outboxes, bridge: Bridge, node: Pointer, route: ProposalRoute, measures: Measures | None, default: float
+    outboxes: Outboxes,
+    bridge: Bridge,
+    native: NativeNode | NativeClient,
+    in_session: bool,
+    measures: Measures | None,
+    default: float,
 ) -> Outbox:
     """Returns the calling event loop's outbox. `default` is the default timeout in seconds."""
     loop = asyncio.get_running_loop()
@@ -377,9 +334,9 @@ def outbox_of(
                 outboxes.pop(its, None)
         other, waiters = bridge.watch(loop), bridge.waiters
         if other is None:
-            outbox = Outbox(loop, waiters, node, route, measures)
+            outbox = Outbox(loop, waiters, native, in_session, measures)
         else:
-            outbox = DistantOutbox(other, waiters, node, route, measures, default)
+            outbox = DistantOutbox(other, waiters, native, in_session, measures, default)
         outboxes[loop] = outbox
     return outbox
 

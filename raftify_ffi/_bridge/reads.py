@@ -12,8 +12,7 @@ from __future__ import annotations
 import asyncio
 
 from .._errors import RaftError, plain_copy
-from .._ffi.library import lib
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode
 from .completions import TOKENS, Waiters
 
 
@@ -47,7 +46,7 @@ class Readers:
 
     __slots__ = ("_loop", "_node", "_one_by_one", "_waiters", "_waiting")
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, waiters: Waiters, node: Pointer) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, waiters: Waiters, node: NativeNode) -> None:
         self._loop = loop
         self._waiters = waiters
         self._node = node
@@ -83,7 +82,7 @@ class Readers:
         token = TOKENS.one()
         pending[token] = asked
         try:
-            self._node.call(lib.raftify_read, token, timeout_ms)
+            self._node.read(token, timeout_ms)
         except BaseException as error:
             pending.pop(token, None)
             self._loop.call_soon(asked.set_exception, error)

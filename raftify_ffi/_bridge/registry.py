@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from .._ffi.library import lib
+from .._ffi.runtime import report_fork
 from .._util.process_hooks import after_fork_in_child, at_exit
 from .._util.threads import EXIT_TIMEOUT_S, forget_all, join_all
 from .bridge import Bridge
@@ -58,7 +58,7 @@ def _at_exit() -> None:
 def _after_fork_in_child() -> None:
     if not _used:
         return
-    lib.raftify_after_fork_in_child()
+    report_fork()
     TOKENS.after_fork_in_child()
     for bridge in list(_bridges.values()):
         bridge.forked()

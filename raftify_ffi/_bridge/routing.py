@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from typing import Final, Protocol
+from typing import Protocol
 
 from .._errors import RaftError, error_from_json
 from .._ffi import logs
+from .._ffi.constants import EVENT_LOG
 from .._ffi.event_queue import Record
-from .._ffi.library import lib
-
-_EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
 
 
 class Source(Protocol):
@@ -49,25 +47,24 @@ class Sources:
         self._unclaimed: dict[int, list[Record]] = {}
 
     def deliver(self, record: Record) -> None:
-        source, kind = record[4], record[5]
         try:
-            owner = self._by_number.get(source)
+            owner = self._by_number.get(record.source)
             if owner is not None:
                 owner.on_record(record)
             elif self._starting:
-                self._unclaimed.setdefault(source, []).append(record)
-            elif kind == _EVENT_LOG:
-                logs.hand_over(record[3])
+                self._unclaimed.setdefault(record.source, []).append(record)
+            elif record.kind == EVENT_LOG:
+                logs.hand_over(record.data)
         except Exception as error:
             # One failing record must not block the others.
             self._loop.call_exception_handler(
                 {"message": "raftify: failed to handle a record from the native library", "exception": error}
             )
 
-    def failure(self, source: int, status: int, data: bytes) -> RaftError:
+    def failure(self, record: Record) -> RaftError:
         """Returns the error for a request that has failed."""
-        error = error_from_json(data or {"code": status})
-        owner = self._by_number.get(source)
+        error = error_from_json(record.data or {"code": record.status})
+        owner = self._by_number.get(record.source)
         return error if owner is None else owner.completed_with(error)
 
     def starts(self) -> None:

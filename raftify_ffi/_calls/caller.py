@@ -69,11 +69,11 @@ class Caller(ABC):
         """The default deadline of a call, in seconds."""
 
     @abstractmethod
-    def outbox(self, once: bool) -> Outbox | None:
-        """Returns the running event loop's outbox if it is ready. With `once`, it is the one for the session."""
+    def outbox(self, in_session: bool) -> Outbox | None:
+        """Returns the running event loop's outbox if it is ready. With `in_session`, it is the one for the session."""
 
     @abstractmethod
-    async def open_outbox(self, once: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
+    async def open_outbox(self, in_session: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
         """Prepares that outbox, and returns it with the remaining timeout. Raises if no command can be sent."""
 
     @abstractmethod
@@ -108,23 +108,23 @@ class Caller(ABC):
         self,
         data: bytes,
         timeout: Timeout,
-        once: bool = True,
+        in_session: bool = True,
         *,
         after_abandoned: bool = True,
         is_heartbeat: bool = False,
     ) -> bytes:
         """Replicates a command, and returns its result.
 
-        With `once`, the command goes through the session: it is retried until its outcome is known, and is applied at
+        With `in_session`, the command goes through the session: it is retried until its outcome is known, and is applied at
         most once. It then also waits for the abandoned batches, unless `after_abandoned` is False. A heartbeat
         does not count as a call (`call_marks.py`).
         """
         if inside_store():
-            refuse_inside_store("call()" if once else "propose()")
-        if self.abandoned and once and after_abandoned:
+            refuse_inside_store("call()" if in_session else "propose()")
+        if self.abandoned and in_session and after_abandoned:
             timeout = await self.abandoned.wait(self.limit(timeout))
-        if (outbox := self.outbox(once)) is None:
-            outbox, timeout = await self.open_outbox(once, timeout)
+        if (outbox := self.outbox(in_session)) is None:
+            outbox, timeout = await self.open_outbox(in_session, timeout)
         future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
         try:
             return await future
@@ -158,7 +158,7 @@ class Caller(ABC):
         named: dict[str, Any],
         timeout: Timeout = DEFAULT,
         path: Path | None = None,
-        once: bool = True,
+        in_session: bool = True,
         headroom: int = 0,
     ) -> T:
         """Calls a command or query of the cluster's `Replicated` class, or of the part that `path` selects.
@@ -191,7 +191,7 @@ class Caller(ABC):
             if full is not None:
                 data = headroom_prefix(headroom) + data
             try:
-                reply = await self.propose(data, left, once, is_heartbeat=method.is_heartbeat)
+                reply = await self.propose(data, left, in_session, is_heartbeat=method.is_heartbeat)
                 return route.result(reply)  # type: ignore[no-any-return]
             except msgspec.DecodeError as error:
                 raise unreadable_result(error) from None

@@ -22,15 +22,15 @@ from .._calls.activation import check_activation
 from .._calls.caller import Caller
 from .._calls.selections import ClientAt, Within
 from .._errors import InvalidArgument
+from .._ffi.client import NativeClient
 from .._ffi.durations import Duration
-from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from .._legacy.aliases import also
 from .._legacy.eraftpb import encode_message
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2, Message
 from .._model.address import checked_address, checked_node_id
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
-from .._model.members import Change, MemberChanges, changes_of, native_changes
+from .._model.members import Change, MemberChanges, changes_of
 from .._model.native_config import checked
 from .._model.paths import expand_path
 from .._model.peers import checked_peers
@@ -50,6 +50,7 @@ from .client_caller import ClientCaller
 
 #: The engine's default deadline for a change of the cluster is at least this long.
 _CHANGE_TIMEOUT_S: Final = 30.0
+_SNAPSHOT_TIMEOUT_S: Final = 600.0
 
 
 class RaftServiceClient:
@@ -99,7 +100,7 @@ class RaftServiceClient:
         """Creates a client from the addresses of one or more members, for use with `async with`."""
         return cls(*addrs, tls=tls, session=session)
 
-    # ---- shutdown ------------------------------------------------------------------------------------------------------
+    # ---- shutdown ----------------------------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Closes the client and its connections. Pending calls raise `Closed`. Closing is idempotent."""
@@ -114,7 +115,7 @@ class RaftServiceClient:
     ) -> None:
         await self.close()
 
-    # ---- calls -------------------------------------------------------------------------------------------------------------------------
+    # ---- calls -------------------------------------------------------------------------------------------------------
 
     async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of the cluster's `Replicated` class, and returns its result.
@@ -141,14 +142,14 @@ class RaftServiceClient:
     async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
         """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
         size = quota_bytes(quota)
-        await self._caller.request("set_state_quota()", lib.raftify_client_set_state_quota, size, milliseconds(timeout))
+        await self._caller.request("set_state_quota()", NativeClient.set_state_quota, timeout, size)
 
     async def verify(
         self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
     ) -> Verification:
         """Compares the whole state of all available members now, like `Raft.verify`."""
         return await integrity.verify(
-            lambda limit: self._caller.request("verify()", lib.raftify_client_verify, milliseconds(limit)),
+            lambda limit: self._caller.request("verify()", NativeClient.verify, limit),
             lambda limit: self.status(timeout=limit),
             on_progress,
             timeout,
@@ -164,7 +165,7 @@ class RaftServiceClient:
         """Replaces the state of every other member with that of member `source`, like `Raft.repair`."""
         node_id = checked("source", "count", source)
         return await integrity.repair(
-            lambda limit: self._caller.request("repair()", lib.raftify_client_repair, node_id, milliseconds(limit)),
+            lambda limit: self._caller.request("repair()", NativeClient.repair, limit, node_id),
             lambda limit: self.status(timeout=limit),
             on_progress,
             timeout,
@@ -175,8 +176,9 @@ class RaftServiceClient:
 
         To choose the node, create the client with only that node's address.
         """
-        function = lib.raftify_client_acknowledge_replaced_states
-        reply = await self._caller.request("acknowledge_replaced_states()", function, milliseconds(timeout))
+        reply = await self._caller.request(
+            "acknowledge_replaced_states()", NativeClient.acknowledge_replaced_states, timeout
+        )
         return tuple(map(ReplacedState.from_json, json.loads(reply)))
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
@@ -186,9 +188,7 @@ class RaftServiceClient:
         timeout = await check_activation(
             self._caller, number, timeout, max(self._caller.default_timeout, _CHANGE_TIMEOUT_S)
         )
-        await self._caller.request(
-            "set_version()", lib.raftify_client_set_machine_version, number, milliseconds(timeout)
-        )
+        await self._caller.request("set_version()", NativeClient.set_machine_version, timeout, number)
 
     @also(proposal="data")
     async def propose(self, data: Buffer | None = None, *, timeout: Timeout = DEFAULT) -> bytes:
@@ -207,8 +207,8 @@ class RaftServiceClient:
         command = data if type(data) is bytes else command_bytes(data)
         if inside_store():
             refuse_inside_store("propose()")
-        if (outbox := self._caller.outbox(False)) is None:
-            outbox, timeout = await self._caller.open_outbox(False, timeout)
+        if (outbox := self._caller.outbox(in_session=False)) is None:
+            outbox, timeout = await self._caller.open_outbox(in_session=False, timeout=timeout)
         future = outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
         try:
             return await future
@@ -232,11 +232,13 @@ class RaftServiceClient:
         The commands are sent in order, but one that is retried may be applied after later ones.
         """
         refuse_inside_store("propose_many()")
-        outbox, timeout = await self._caller.open_outbox(False, timeout)
-        taken, ms = [command_bytes(data) for data in commands], milliseconds(timeout)
+        outbox, timeout = await self._caller.open_outbox(in_session=False, timeout=timeout)
+        taken = [command_bytes(data) for data in commands]
+        timeout_ms = milliseconds(timeout)
         if not taken:
             return []
-        batch = outbox.put_all(taken, ms)
+
+        batch = outbox.put_all(taken, timeout_ms)
         try:
             return await outcomes_of(batch, return_exceptions)
         except asyncio.CancelledError:
@@ -268,8 +270,7 @@ class RaftServiceClient:
         return MemberChanges(self._change_members)
 
     async def _change_members(self, changes: list[Change], timeout: Timeout) -> None:
-        table, count, _kept = native_changes(changes)
-        await self._caller.request("members", lib.raftify_client_change_members, table, count, milliseconds(timeout))
+        await self._caller.request("members", NativeClient.change_members, timeout, changes)
 
     @also(conf_change="change")
     async def change_config(
@@ -293,16 +294,16 @@ class RaftServiceClient:
         Raises:
             MembershipError: Leadership cannot be transferred.
         """
-        to = 0 if node_id is None else checked_node_id(node_id)
-        await self._caller.request("transfer_leader()", lib.raftify_client_transfer_leader, to, milliseconds(timeout))
+        to = None if node_id is None else checked_node_id(node_id)
+        await self._caller.request("transfer_leader()", NativeClient.transfer_leader, timeout, to)
 
     async def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
         """Takes a snapshot on the node that replies, and returns its details.
 
         The result's `path` is a file on that node's machine. The default deadline is 600 seconds.
         """
-        limit = 600_000 if timeout is DEFAULT else milliseconds(timeout)
-        return SnapshotInfo.from_json(await self._caller.request("snapshot()", lib.raftify_client_snapshot, limit))
+        limit = _SNAPSHOT_TIMEOUT_S if timeout is DEFAULT else timeout
+        return SnapshotInfo.from_json(await self._caller.request("snapshot()", NativeClient.snapshot, limit))
 
     async def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
         """Writes a backup of the cluster to a new file, and returns its details.
@@ -318,24 +319,19 @@ class RaftServiceClient:
             DiskFull: There is no space for the file.
             StorageError: The file cannot be written for another reason.
         """
-        limit = milliseconds(timeout)
-        text = os.fsencode(expand_path("path", path))
-        return SnapshotInfo.from_json(
-            await self._caller.request("backup()", lib.raftify_client_backup, text, len(text), limit)
-        )
+        file = expand_path("path", path)
+        return SnapshotInfo.from_json(await self._caller.request("backup()", NativeClient.backup, timeout, file))
 
     async def reserve_id(self, raft_addr: str = "", *, timeout: Timeout = DEFAULT) -> ClusterJoinTicket:
         """Reserves an id for a new node at `raft_addr`, and returns its join ticket. See `Raft.request_id`."""
-        addr = (checked_address(raft_addr, "raft_addr") if raft_addr else "").encode()
+        addr = checked_address(raft_addr, "raft_addr") if raft_addr else ""
         return ClusterJoinTicket.from_json(
-            await self._caller.request(
-                "reserve_id()", lib.raftify_client_reserve_id, addr, len(addr), milliseconds(timeout)
-            )
+            await self._caller.request("reserve_id()", NativeClient.reserve_id, timeout, addr)
         )
 
     async def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the status of the first node that answers, as JSON text."""
-        data: bytes = await self._caller.request("debug_node()", lib.raftify_client_status, milliseconds(timeout))
+        data: bytes = await self._caller.request("debug_node()", NativeClient.status, timeout)
         return data.decode()
 
     async def status(self, *, timeout: Timeout = DEFAULT) -> Status:
@@ -364,7 +360,7 @@ class RaftServiceClient:
         }
         return json.dumps(facts)
 
-    # ---- names of earlier releases -----------------------------------------------------------------------------------------------------
+    # ---- names of earlier releases -----------------------------------------------------------------------------------
 
     def _slot(self) -> dict[str, Any]:
         task = asyncio.current_task()
@@ -403,9 +399,7 @@ class RaftServiceClient:
         Kept for compatibility with raftify-py. Do not use it in new code.
         """
         encoded = encode_message(self._take("send_message", "prepare_message", message))
-        await self._caller.request(
-            "send_message()", lib.raftify_client_send_message, encoded, len(encoded), milliseconds(timeout)
-        )
+        await self._caller.request("send_message()", NativeClient.send_message, timeout, encoded)
 
     @also(conf_change="change")
     def prepare_change_config(self, change: ConfChangeV2 | ConfChangeRequest) -> None:

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import weakref
 from collections.abc import Awaitable
-from typing import Any, Final
+from typing import Any, Final, ParamSpec
 
 from .._bridge.proposals import Outbox
 from .._calls.call_marks import LATEST
-from .._errors import Closed, ConnectionFailed, InvalidArgument, RaftError, RaftTimeout
-from .._ffi.event_queue import Answer, query_arguments
-from .._ffi.library import lib
+from .._errors import Closed, ConnectionFailed, InvalidArgument, RaftTimeout
+from .._ffi.client import ClientRequest, NativeClient
+from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import Status
@@ -20,7 +19,9 @@ from .._model.tls import pinned
 from .._model.url import ClusterUrl
 from .connection import Connection
 from .remote_caller import RemoteCaller
-from .repeat import NativeRepeat, Repeat, Schedule
+from .repeat import Repeat, Schedule
+
+P = ParamSpec("P")
 
 #: The library's default deadline for a client's calls, in seconds.
 _DEFAULT_TIMEOUT_S: Final = 5.0
@@ -36,7 +37,9 @@ class ClientCaller(RemoteCaller):
 
     def __init__(self, url: ClusterUrl, session: bool) -> None:
         super().__init__(pinned(url.tls))
-        self.addrs, self.prefix, self.is_stale = url.addrs, url.prefix, url.is_stale
+        self.addrs = url.addrs
+        self.prefix = url.prefix
+        self.is_stale = url.is_stale
         #: Whether plain proposals use the session too.
         self.session = session
         self._timeout = url.timeout or _DEFAULT_TIMEOUT_S
@@ -63,7 +66,7 @@ class ClientCaller(RemoteCaller):
                 settings["leader_timeout"] = self.leader_timeout
             if self.connect_to is not None:
                 settings["connect_to"] = self.connect_to
-            self._connection = Connection(",".join(self.addrs), settings)
+            self._connection = Connection(self.addrs, settings)
             weakref.finalize(self, self._connection.free).atexit = False
         return self._connection
 
@@ -85,63 +88,61 @@ class ClientCaller(RemoteCaller):
             await asyncio.sleep(0)  # let other tasks run before raising
             raise
 
-    def outbox(self, once: bool) -> Outbox | None:
+    def outbox(self, in_session: bool) -> Outbox | None:
         connection = self._connection
         if connection is None or self._close_was_called or self.is_stale:
             return None
-        return (connection.once_outboxes if once else connection.outboxes).here()
+        return (connection.session_outboxes if in_session else connection.outboxes).here()
 
-    async def open_outbox(self, once: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
+    async def open_outbox(self, in_session: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
         if self.is_stale:
             raise InvalidArgument(
                 "this connection makes stale reads, so it is read-only; to write, connect without level=stale or --stale",
                 committed=False,
             )
-        return (await self._checked_connection()).outbox(self._timeout, once=once), timeout
+        return (await self._checked_connection()).outbox(self._timeout, in_session=in_session), timeout
 
-    async def request(self, what: str, function: Any, *arguments: Any) -> Any:
-        """Sends one request to the engine and returns its reply. The last of `arguments` is the deadline in
-        milliseconds.
-        """
+    async def request(
+        self, what: str, method: ClientRequest[P], timeout: Timeout, *args: P.args, **kwargs: P.kwargs
+    ) -> Any:
+        """Submits a request with a method of `NativeClient`, and returns its reply. `what` names the call in errors."""
+        timeout_ms = milliseconds(timeout)
         refuse_inside_store(what)
+
         connection = self._connection
         if connection is None or connection.closed or self._close_was_called:
             connection = await self._checked_connection()
-        pointer = connection.pointer
-        assert pointer is not None
+        native = connection.native
+        assert native is not None
 
         def submit(token: int) -> None:
-            pointer.call(function, token, *arguments)
-
-        def withdraw(token: int) -> None:
-            with contextlib.suppress(RaftError):  # the client was closed, which also ends the call
-                pointer.call(lib.raftify_client_withdraw, token)
+            method(native, token, timeout_ms, *args, **kwargs)
 
         try:
-            return await connection.bridge.request(submit, span(arguments[-1], self._timeout), withdraw)
+            return await connection.bridge.request(submit, span(timeout_ms, self._timeout), native.withdraw)
         finally:
             if self.marks_calls:
                 LATEST.ended()
 
     def repeat(self, command: bytes, schedule: Schedule) -> Repeat:
-        pointer = self.open().pointer
-        assert pointer is not None
-        return NativeRepeat(pointer, command, schedule)
+        native = self.open().native
+        assert native is not None
+        return native.repeat(command, schedule.delay, schedule.interval, schedule.duration)
 
     def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
         if self.is_stale and known is None:
             return self._stale_answer(query, timeout)
-        return self.request("query()", lib.raftify_client_query, *query_arguments(query, known), milliseconds(timeout))
+        return self.request("query()", NativeClient.query, timeout, query, known)
 
     async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
         return (await self._stale_answer(query, timeout)).data
 
     def _stale_answer(self, query: bytes, timeout: Timeout) -> Awaitable[Answer]:
-        return self.request("query()", lib.raftify_client_query_stale, query, len(query), milliseconds(timeout))
+        return self.request("query()", NativeClient.query_stale, timeout, query)
 
     async def status(self, timeout: Timeout = DEFAULT) -> Status:
         try:
-            return Status.from_json(await self.request("status()", lib.raftify_client_status, milliseconds(timeout)))
+            return Status.from_json(await self.request("status()", NativeClient.status, timeout))
         except (RaftTimeout, ConnectionFailed) as error:
             if type(error) in (RaftTimeout, ConnectionFailed):  # not subclasses, such as for a bad certificate
                 error.args = (

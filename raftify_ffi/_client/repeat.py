@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from .._calls.routes import Route
 from .._errors import RaftError
-from .._ffi.library import call, ffi, lib
-from .._ffi.pointer import Pointer
 
 T = TypeVar("T")
-
-_MAX_MS: Final = 1 << 62
 
 
 class Schedule(NamedTuple):
@@ -29,24 +25,6 @@ class Repeat(Protocol):
 
     def latest(self) -> tuple[float, bytes] | None:
         """Returns the last applied repetition: the seconds from the start until it was sent, and its result."""
-
-
-class NativeRepeat:
-    """A `Repeat` of the engine's client. Any thread may use it."""
-
-    def __init__(self, client: Pointer, command: bytes, schedule: Schedule) -> None:
-        slot = ffi.new("raftify_repeat **")
-        delay, interval, duration = (int(min(seconds * 1000, _MAX_MS)) for seconds in schedule)
-        client.call(lib.raftify_repeat_new, command, len(command), delay, interval, duration, slot)
-        self._raw = ffi.gc(slot[0], lib.raftify_repeat_free)
-
-    def latest(self) -> tuple[float, bytes] | None:
-        sent_after_ms, size = ffi.new("int64_t *"), ffi.new("size_t *")
-        while True:
-            buffer = ffi.new("uint8_t[]", size[0])
-            call(lib.raftify_repeat_latest, self._raw, sent_after_ms, buffer, len(buffer), size)
-            if size[0] <= len(buffer):
-                return None if sent_after_ms[0] < 0 else (sent_after_ms[0] / 1000, bytes(buffer[0 : size[0]]))
 
 
 class Repeater(Generic[T]):

@@ -16,11 +16,27 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct
+
 from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
+from .constants import EVENT_COMPLETION
 from .library import call, ffi, lib
 
-#: token, index, term, data, source, kind, status, count, version
-Record = tuple[int, int, int, bytes, int, int, int, int, int]
+
+class Record(Struct, gc=False):
+    """A `raftify_event` with a copy of its payload. The header says what the fields mean for each kind."""
+
+    token: int
+    index: int
+    term: int
+    data: bytes
+    #: The number of the node or client that it belongs to.
+    source: int
+    #: One of the `EVENT_` constants.
+    kind: int
+    status: int
+    count: int
+    version: int
 
 
 class Answer(NamedTuple):
@@ -32,17 +48,9 @@ class Answer(NamedTuple):
     digest: int
 
 
-def query_arguments(query: bytes, known: Answer | None) -> tuple[Any, ...]:
-    """Returns the arguments of `raftify_query` and `raftify_client_query` for a query and its last known answer."""
-    if known is None:
-        return query, len(query), 0, ffi.NULL
-    return query, len(query), known.index, ffi.new("uint64_t *", known.digest)
-
-
 #: The library's copy of a larger payload is freed immediately, and not by the next batch.
 _LARGE_PAYLOAD_BYTES: Final = 1 << 20
 _MAX_BATCH_EVENTS: Final = 512
-_EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 #: The layout of `raftify_event`, as checked by `library.py`: token, index, term, data, len, source, kind, status,
 #: count, and the value of `raftify_event_version`.
 _EVENT_STRUCT: Final = struct.Struct("=QQQQQQiiII")
@@ -94,7 +102,7 @@ class Queue:
                 copied, payload = data, unpack(cast(_CHAR_POINTER, data), size)
                 if size > _LARGE_PAYLOAD_BYTES:
                     is_large = True
-            if kind == _EVENT_COMPLETION and status == 0 and not (number or records):
+            if kind == EVENT_COMPLETION and status == 0 and not (number or records):
                 try:
                     proposer(token).set_result(payload)
                     continue
@@ -102,7 +110,7 @@ class Queue:
                     pass  # it belongs to another event loop, or to a `propose_many`
                 except asyncio.InvalidStateError:
                     continue  # the caller was cancelled
-            append((token, index, term, payload, source, kind, status, number, version))
+            append(Record(token, index, term, payload, source, kind, status, number, version))
         if is_large:
             lib.raftify_queue_drain(self.raw, self._events, 0)
         if self._thread is not None:

@@ -11,8 +11,6 @@ import importlib
 import json
 import os
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -140,16 +138,3 @@ def version() -> str:
 def is_development_build() -> bool:
     """Returns whether the library was built without optimisation, as by `make setup`."""
     return bool(lib.raftify_is_development_build())
-
-
-# Passes the members of a cluster to the native library.
-
-
-@contextmanager
-def peer_table(peers: Mapping[int, str]) -> Iterator[Any]:
-    """Yields a `raftify_peer` array. The addresses that it points to are valid only inside the block."""
-    addrs = [ffi.from_buffer("char[]", addr.encode()) for addr in peers.values()]
-    table = ffi.new("raftify_peer[]", len(peers))
-    for slot, node_id, addr in zip(table, peers, addrs, strict=True):
-        slot.id, slot.addr, slot.addr_len = node_id, addr, len(addr)
-    yield table

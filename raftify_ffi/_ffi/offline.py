@@ -6,9 +6,20 @@ import os
 from collections.abc import Mapping, Sized
 from typing import Any, Final
 
-from .library import call, call_for_json, lib, peer_table
+from .library import call, call_for_json, ffi, lib
+from .members import peer_table
 
 _NO_LIMIT: Final = 2**64 - 1
+
+
+class CancelFlag:
+    """Lets another thread end a blocking call."""
+
+    def __init__(self) -> None:
+        self.raw = ffi.new("uint8_t *")
+
+    def set(self) -> None:
+        self.raw[0] = 1
 
 
 def _sized(data: Sized) -> tuple[Sized, int]:
@@ -64,16 +75,17 @@ def rebuild_with_log(
     token: str,
     target: tuple[int | None, int | None],
     newest: tuple[int, int],
-    cancel: Any,
+    cancel: CancelFlag | None = None,
 ) -> dict[str, Any]:
-    """Like `rebuild`, from a backup and a file of chunks. `target` is the last index and time, and `cancel` points to a
-    byte that ends the call once it is 1. See `raftify_restore_log` in the C header.
+    """Like `rebuild`, from a backup and a file of chunks. `target` is the last index and time. See
+    `raftify_restore_log` in the C header.
     """
     paths = [argument for path in (base, log, into) for argument in _sized(os.fsencode(path))]
     limits = [_NO_LIMIT if limit is None else max(0, min(limit, _NO_LIMIT - 1)) for limit in target]
+    flag = ffi.NULL if cancel is None else cancel.raw
     with peer_table(peers) as table:
         members = *_sized(table), node_id, *_sized(token.encode())
-        return call_for_json(lib.raftify_restore_log, *paths, *members, *limits, *newest, cancel)
+        return call_for_json(lib.raftify_restore_log, *paths, *members, *limits, *newest, flag)
 
 
 def import_directory(
@@ -99,17 +111,11 @@ def import_directory(
         return call_for_json(lib.raftify_import, *paths, *identity, *_sized(table))
 
 
-# Read-only inspection of a node's data directory. Wraps `raftify_inspect`.
-#
-# It starts no node and writes nothing, so it is safe to use while the node is running. It blocks, so call it from a
-# thread if an event loop must stay responsive.
-
-
 def inspect(directory: str | os.PathLike[str], start: int = 0, limit: int = 1000) -> dict[str, Any]:
     """Returns the contents of a data directory, with up to `limit` entries from index `start`.
 
     A `start` of 0 means the first available entry. `directory` is a node's data directory, or a `log_dir` that contains
-    exactly one.
+    exactly one. The call writes nothing, so it is safe while the node is running.
 
     The keys are `identity`, `hard_state {term, vote, commit}`, `snapshot` (None if there is none), `membership`,
     `first_index`, `last_index`, `entries` (payloads in hex) and `next_index` (the `start` of the next page, or None at

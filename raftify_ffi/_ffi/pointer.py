@@ -14,22 +14,24 @@ _ERROR_SLOT: Final = ffi.typeof("raftify_error **")
 
 
 class Pointer:
-    """A pointer to a library object. There are three ways to use it:
+    """The base of `NativeNode` and `NativeClient`. Their methods reach the library in two ways:
 
-    - `call` is for functions that return immediately.
-    - `with pointer as raw:` is for functions that may block, or that have no error slot.
-    - `retire(free)` waits for all such blocks and calls to end, then frees the pointer.
+    - `_call` is for functions that return immediately.
+    - `with self as raw:` is for functions that may block, or that have no error slot.
+
+    `free` waits for all such blocks and calls to end. Later ones raise `Closed`.
 
     The lock is reentrant, because a signal handler may request the status in the middle of a call.
     """
 
-    __slots__ = ("_free_error", "_inside", "_lock", "_raw", "_unused", "number")
+    __slots__ = ("_destructor", "_free_error", "_inside", "_lock", "_raw", "_unused", "number")
 
-    def __init__(self, raw: Any, number: int, name: str) -> None:
+    def __init__(self, raw: Any, destructor: Callable[[Any], None], number: int, name: str) -> None:
         self._raw = raw
+        self._destructor = destructor
         self._inside = 0
         self._lock = RLock()
-        #: What `retire` waits for while a `with` block is in progress.
+        #: What `free` waits for while a `with` block is in progress.
         self._unused: HeldLock | None = None
         self._free_error: RaftError = Closed(f"{name} is closed")
         #: The source number that identifies this object in queue records.
@@ -38,7 +40,7 @@ class Pointer:
     def _gone(self) -> RaftError:
         return type(self._free_error)(self._free_error.message, committed=False)
 
-    def call(self, function: Any, *arguments: Any) -> None:
+    def _call(self, function: Any, *arguments: Any) -> None:
         """Calls `function(raw, *arguments, error)` and raises any error it reports.
 
         The function must not block, because other threads cannot use the pointer until it returns.
@@ -65,7 +67,7 @@ class Pointer:
             if self._inside == 0 and self._unused is not None:
                 self._unused.release()
 
-    def retire(self, free: Callable[[Any], None], timeout: float | None = None) -> bool:
+    def free(self, timeout: float | None = None) -> bool:
         """Frees the pointer once no call is using it. Later calls raise `Closed`. Idempotent.
 
         Returns False if a call is still in progress after the timeout. The object is then leaked, because freeing it
@@ -80,7 +82,7 @@ class Pointer:
                 self._unused = unused
         if is_in_use and not unused.acquire(timeout=-1 if timeout is None else timeout):
             return False
-        free(raw)
+        self._destructor(raw)
         return True
 
     def abandon_in_child(self) -> None:

@@ -14,8 +14,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from .._errors import InvalidConfig
+from .._ffi.config import NativeConfig, as_text
 from .._ffi.durations import Duration
-from .native_config import NativeConfig, as_text, checked, invalid, kinds_of
+from .native_config import checked, invalid, kinds_of
 from .paths import check_not_key_text
 from .peers import InitialRole, Peer, Peers, checked_peers
 from .raft_config import LEGACY_OPTIONS, RaftConfig

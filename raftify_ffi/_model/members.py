@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Generator
 from typing import Any, NamedTuple
 
 from .._errors import InvalidArgument
-from .._ffi.library import ffi
 from .._ffi.timeouts import DEFAULT, Timeout
 from .._legacy.messages import ConfChangeRequest, ConfChangeSingle, ConfChangeType, ConfChangeV2
 from .._util.lazy_call import Call
@@ -107,20 +106,6 @@ class MemberChanges(Call[None]):
         return (
             f"MemberChanges({', '.join(f'{c.kind.name.lower()} {c.node_id} {c.addr}'.rstrip() for c in self._changes)})"
         )
-
-
-def native_changes(changes: list[Change]) -> tuple[Any, int, list[Any]]:
-    """Converts the changes for the C ABI. Returns the table, its length, and the buffers that must stay alive until the
-    call has copied them.
-    """
-    table = ffi.new("raftify_member_change[]", len(changes))
-    kept: list[Any] = []
-    for slot, change in zip(table, changes):
-        text = change.addr.encode()
-        data = ffi.from_buffer("char[]", text)
-        kept.append(data)
-        slot.kind, slot.id, slot.addr, slot.addr_len = int(change.kind), change.node_id, data, len(text)
-    return table, len(changes), kept
 
 
 def changes_of(request: ConfChangeV2 | ConfChangeRequest, voters: set[int], learners: set[int]) -> list[Change]:

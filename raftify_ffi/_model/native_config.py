@@ -1,5 +1,5 @@
-"""Passes settings to the engine: checks their Python types, and builds the native configuration object. Only the engine
-knows the names, the valid ranges and the advice for an invalid value.
+"""Checks the Python types of settings before they are passed to the engine. Only the engine knows the names, the valid
+ranges and the advice for an invalid value.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from .._errors import InvalidConfig
 from .._ffi.durations import DURATION_FORMS, to_seconds
-from .._ffi.library import call, ffi, lib
 from .._util.numpy_numbers import without_numpy
 from .paths import check_not_key_text
 from .sizes import SIZE_FORMS, to_bytes
@@ -69,33 +68,3 @@ def checked(field: str, kind: str, value: object) -> Any:
         except UnicodeEncodeError:
             raise invalid(field, value, "cannot be encoded as UTF-8; use another name") from None
     return plain
-
-
-def as_text(value: object) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return repr(value) if isinstance(value, float) else str(value)
-
-
-class NativeConfig:
-    """The engine's configuration object, built from named settings. It is freed with this object."""
-
-    __slots__ = ("raw",)
-
-    def __init__(self, settings: Mapping[str, object]) -> None:
-        """Raises `InvalidConfig` if a setting, or the combination of settings, is invalid."""
-        self.raw = ffi.gc(lib.raftify_config_new(), lib.raftify_config_free)
-        for name, value in settings.items():
-            key, text = name.encode(), as_text(value).encode()
-            self._checked(settings, lib.raftify_config_set, self.raw, key, len(key), text, len(text))
-        self._checked(settings, lib.raftify_config_validate, self.raw)
-
-    @staticmethod
-    def _checked(settings: Mapping[str, object], function: Any, *arguments: Any) -> None:
-        try:
-            call(function, *arguments)
-        except InvalidConfig as error:
-            # The engine only sees the value as text, so attach the original value here.
-            if error.field is not None:
-                error.value = settings.get(error.field)
-            raise

@@ -7,8 +7,9 @@ import math
 from dataclasses import dataclass
 from typing import Any, Final
 
+from .._ffi.config import NativeConfig
 from .._ffi.durations import Duration, to_seconds
-from .native_config import NativeConfig, checked, invalid, kinds_of
+from .native_config import checked, invalid, kinds_of
 from .sizes import Size
 
 

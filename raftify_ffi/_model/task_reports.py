@@ -9,15 +9,15 @@ from functools import partial
 from typing import Any
 
 from .._errors import RaftError
-from .._ffi.library import lib
-from .._ffi.pointer import Pointer
+from .._ffi.constants import TASK_FAILED, TASK_STUCK, TASK_SUCCEEDED
+from .._ffi.node import NativeNode
 from .background import CLOSED, spawn
 
 
 class TaskReports:
     """The reports of one node. Use it on the node's event loop."""
 
-    def __init__(self, node: Pointer | None = None) -> None:
+    def __init__(self, node: NativeNode | None = None) -> None:
         """Without a `node`, the reports are dropped."""
         self._node = node
         #: The tasks whose last attempt has failed, each with whether only a leader runs it.
@@ -37,18 +37,18 @@ class TaskReports:
     def failed(self, name: str, reason: str, *, as_leader: bool = False) -> None:
         """Reports a failed attempt. With `as_leader`, the failure counts only while this node leads."""
         self._failed[name] = as_leader
-        self._send(name, lib.RAFTIFY_TASK_FAILED, reason)
+        self._send(name, TASK_FAILED, reason)
 
     def stuck(self, name: str, reason: str) -> None:
         """Reports a failure that no other attempt follows soon."""
         self._failed[name] = False
-        self._send(name, lib.RAFTIFY_TASK_STUCK, reason)
+        self._send(name, TASK_STUCK, reason)
 
     def succeeded(self, name: str) -> None:
         """Reports that the task has succeeded, or is no longer needed."""
         if name in self._failed:
             del self._failed[name]
-            self._send(name, lib.RAFTIFY_TASK_SUCCEEDED, "")
+            self._send(name, TASK_SUCCEEDED, "")
 
     def role_changed(self) -> None:
         """Forgets the failures of the leader's tasks, because the next leader takes them over."""
@@ -59,7 +59,5 @@ class TaskReports:
     def _send(self, name: str, outcome: int, reason: str) -> None:
         if self._node is None:
             return
-        key = name.encode()
-        text = reason.encode(errors="backslashreplace")
         with suppress(RaftError):  # the node has stopped
-            self._node.call(lib.raftify_node_report_task, key, len(key), outcome, text, len(text))
+            self._node.report_task(name, outcome, reason)

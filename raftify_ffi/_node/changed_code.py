@@ -8,7 +8,6 @@ a record and without entries compares its code with the leader's before it appli
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import os
 from collections.abc import Callable, Iterable
@@ -22,6 +21,7 @@ from .._apply.faults import LocalFault
 from .._bridge.stored_version import stored_version
 from .._errors import RaftError, WrongDirectory
 from .._ffi.logs import NodeLog
+from .._ffi.node_status import NativeStatus
 from .._model.config import Config
 from .._replicated.formats import CARRY_OVER_FORMAT
 from .._replicated.machine import Machine
@@ -125,7 +125,8 @@ class CodeWatch:
         self._applied_before = 0
         self._replayed: dict[str, _Replay] = {}
         self._changes: dict[tuple[int, int], dict[str, bool]] = {}
-        self._reported = {"code_error": "", "code_notice": ""}
+        #: The text in the status, by whether the change that it describes is expected.
+        self._reported = {False: "", True: ""}
         self._logged: set[str] = set()
         self._node: RunningNode | None = None
         try:
@@ -238,15 +239,17 @@ class CodeWatch:
     def _compare_with_leader(self, version: int) -> bool:
         """Returns False if the leader's code is not known yet."""
         status = self._status()
-        leader = status.get("leader_id")
-        if leader != self._node_id and not status.get("peers", {}).get(str(leader), {}).get("connected"):
+        if status is None or (leader := status.leader_id) is None:
+            return False
+        is_connected = leader in status.peers and status.peers[leader].connected
+        if leader != self._node_id and not is_connected:
             return False
 
         # A node that was refused may have stored enough of the log to win an election.
         compares_with_all = leader == self._node_id and self._repeats_comparison
-        active = max(version, (status.get("versions") or {}).get("in_force", 1))
+        active = max(version, status.versions.in_force)
         for node_id, theirs in _others_in(status).items():
-            if node_id == str(leader) or compares_with_all:
+            if node_id == leader or compares_with_all:
                 self._gate.check_member(node_id, theirs, active, range(version + 1, active + 1))
         self.needs_cluster = False
         self._save()
@@ -274,7 +277,8 @@ class CodeWatch:
         if version == self._history.deployments.unused_upgrade and self._code.has_upgrade() and not is_migration:
             return str(unused_upgrade(declared[version].name, version))
 
-        status = self._status()
+        if (status := self._status()) is None:
+            return ""
         for node_id, theirs in _others_in(status).items():
             names = self._code.activation_changes(theirs, version)
             if self._gate.refuses:
@@ -287,18 +291,17 @@ class CodeWatch:
                     "release on every member"
                 )
 
-        supported = (status.get("format") or {}).get("supported", {})
-        older = [node_id for node_id, format in supported.items() if format < CARRY_OVER_FORMAT]
+        older = [node_id for node_id, format in status.format.supported.items() if format < CARRY_OVER_FORMAT]
         if older and needs_carry_over(declared[version - 1], declared[version]):
             return f"node {older[0]} cannot carry over the fields that this migration keeps; upgrade raftify_ffi there"
         return ""
 
-    def _status(self) -> dict[str, Any]:
-        """Returns the engine's status, which is empty once the node has stopped."""
+    def _status(self) -> NativeStatus | None:
+        """Returns the engine's status, or None once the node has stopped."""
         assert self._node is not None
         with suppress(RaftError):
-            return dict(json.loads(self._node.status_text()))
-        return {}
+            return self._node.native.status()
+        return None
 
     # ---- reports -----------------------------------------------------------------------------------------------------
 
@@ -346,14 +349,14 @@ class CodeWatch:
     def _report(self) -> None:
         assert self._node is not None
         with suppress(RaftError):  # the node has stopped
-            others = _others_in(json.loads(self._node.status_text()))
-            for setting, expected in (("code_error", False), ("code_notice", True)):
+            others = _others_in(self._node.native.status())
+            for expected in (False, True):
                 texts = [text for text in (self._replay_text(expected), self._members_text(others, expected)) if text]
-                if (text := ". ".join(texts)) != self._reported[setting]:
-                    self._reported[setting] = text
+                if (text := ". ".join(texts)) != self._reported[expected]:
+                    self._reported[expected] = text
                     for one in texts:
                         self._log(logging.WARNING if expected else logging.ERROR, one)
-                    self._node.change_setting(setting, text)
+                    self._node.native.report_changed_code(text, is_error=not expected)
 
     def _replay_text(self, expected: bool) -> str:
         found = {name: one for name, one in self._replayed.items() if one.is_expected == expected}
@@ -400,7 +403,7 @@ class CodeWatch:
             return {name: is_expected or name not in unmarked for name, is_expected in changes.items()}
         return changes
 
-    def _members_text(self, others: dict[str, Fingerprint], expected: bool) -> str:
+    def _members_text(self, others: dict[int, Fingerprint], expected: bool) -> str:
         nodes, names = [], set()
         for node_id, theirs in others.items():
             if found := {name for name, is_expected in self._changes_of(theirs).items() if is_expected == expected}:
@@ -408,9 +411,8 @@ class CodeWatch:
                 names |= found
         if not nodes:
             return ""
-        text = (
-            f"the code of {_listed(sorted(names))} differs from that on node{'s' * (len(nodes) > 1)} {', '.join(nodes)}"
-        )
+        ids = ", ".join(map(str, nodes))
+        text = f"the code of {_listed(sorted(names))} differs from that on node{'s' * (len(nodes) > 1)} {ids}"
         if expected:
             return f"{text}; this is expected during an upgrade, if the commands behave as before in the active version"
         return (
@@ -425,10 +427,10 @@ class CodeWatch:
             NodeLog(self._node_id).log(level, text)
 
 
-def _others_in(status: dict[str, Any]) -> dict[str, Fingerprint]:
+def _others_in(status: NativeStatus) -> dict[int, Fingerprint]:
     """Returns the fingerprints of the connected members that differ from this node's, by id."""
     others = {}
-    for node_id, text in status.get("other_code", {}).items():
+    for node_id, text in status.other_code.items():
         with suppress(msgspec.MsgspecError):  # it is from an application in another language
             others[node_id] = msgspec.json.decode(text, type=Fingerprint)
     return others

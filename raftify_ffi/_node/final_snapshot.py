@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 
 from .._errors import Closed, RaftError
-from .._ffi.library import lib
 from .._ffi.logs import NodeLog
+from .._ffi.node import NativeNode, NodeRequest
 from .._model.status import Role
 from .._replicated.machine import Machine
 from .running import RunningNode
@@ -25,11 +25,11 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float)
         applier.scheduler.threads.stop()  # a slow query would delay the commands, and closing ends it anyway
 
     deadline = time.monotonic() + limit
-    failure = await _attempt(node, lib.raftify_prepare_stop, deadline)
+    failure = await _attempt(node, NativeNode.prepare_stop, deadline)
 
     # Even a snapshot that lacks the last commands shortens the next start.
     if machine.has_begun and applier.applied_index > node.status().snapshot_index:
-        snapshot_failure = await _attempt(node, lib.raftify_snapshot, deadline)
+        snapshot_failure = await _attempt(node, NativeNode.snapshot, deadline)
         failure = failure or snapshot_failure
 
     was_stopped_immediately = isinstance(failure, Closed)
@@ -42,11 +42,11 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float)
     return failure is None
 
 
-async def _attempt(node: RunningNode, function: object, deadline: float) -> RaftError | None:
+async def _attempt(node: RunningNode, method: NodeRequest[[]], deadline: float) -> RaftError | None:
     """Makes a request to the engine, and returns its error."""
     timeout = max(0.001, deadline - time.monotonic())
     try:
-        await node.request(function, timeout=timeout, default=timeout)
+        await node.request(method, timeout=timeout, default=timeout)
     except RaftError as error:
         return error
     return None

@@ -60,7 +60,7 @@ async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: Task
                 elif machine.foreign is None or machine.foreign.term >= term:
                     if machine.problems:
                         raise _rejection(machine)
-                    await caller.propose(machine.first, DEFAULT, once=False)
+                    await caller.propose(machine.first, DEFAULT, in_session=False)
                     return
                 else:
                     said = (

@@ -14,13 +14,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
 
 from .._bridge.registry import nodes_and_clients
 from .._capacity.plan import NodePlan
 from .._errors import ApplyError, RaftError, error_from_json
+from .._ffi.constants import EVENT_CLOSED, EVENT_COMPLETION, EVENT_LOG, EVENT_NOTICE
 from .._ffi.event_queue import Record
-from .._ffi.library import lib
 from .._ffi.logs import hand_over
 from .._model.config import Config
 from .._model.events import event_from_json
@@ -34,11 +33,6 @@ from .running import RunningNode
 from .shutdown import Shutdown
 from .startup import Startup
 from .store_host import StoreHost
-
-_EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
-_EVENT_NOTICE: Final[int] = lib.RAFTIFY_EVENT_NOTICE
-_EVENT_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
-_EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
 
 
 class Lifecycle:
@@ -88,17 +82,17 @@ class Lifecycle:
     # ---- the bridge's `Source` ---------------------------------------------------------------------------------------
 
     def on_record(self, record: Record) -> None:
-        _, _, _, data, _, kind, status, _, _ = record
-        if kind == _EVENT_LOG:
-            hand_over(data, self.node.loggers)
-        elif kind == _EVENT_NOTICE:
-            self.node.publish(event_from_json(data))
-        elif kind == _EVENT_CLOSED:
-            self.shutdown.on_engine_stopped(error_from_json(data or {"code": status}) if status != 0 else None)
-        elif kind == _EVENT_COMPLETION:
+        if record.kind == EVENT_LOG:
+            hand_over(record.data, self.node.loggers)
+        elif record.kind == EVENT_NOTICE:
+            self.node.publish(event_from_json(record.data))
+        elif record.kind == EVENT_CLOSED:
+            error = None if record.status == 0 else error_from_json(record.data or {"code": record.status})
+            self.shutdown.on_engine_stopped(error)
+        elif record.kind == EVENT_COMPLETION:
             # This completes the start. After a failure, CLOSED follows with the reason.
-            if status == 0:
-                self.node.addr = json.loads(data)["addr"]
+            if record.status == 0:
+                self.node.addr = json.loads(record.data)["addr"]
                 self.host.on_listening()
         else:
             self.host.on_request(record)

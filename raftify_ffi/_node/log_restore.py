@@ -7,8 +7,7 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from .._ffi.library import ffi
-from .._ffi.offline import rebuild_with_log
+from .._ffi.offline import CancelFlag, rebuild_with_log
 from .changed_code import record_archived_code
 
 
@@ -29,7 +28,8 @@ def restore_log(
     `newest` is the highest index and term in the archive, which the new cluster's fencing tokens exceed. The report adds
     `time_us`, the time of the last entry. The call blocks, and an error or Ctrl-C leaves nothing behind.
     """
-    cancel, target = ffi.new("uint8_t *"), (to_index, to_time_us)
+    cancel = CancelFlag()
+    target = (to_index, to_time_us)
 
     def restore() -> dict[str, Any]:
         report = rebuild_with_log(
@@ -45,4 +45,4 @@ def restore_log(
         try:
             return thread.submit(restore).result()
         finally:
-            cancel[0] = 1
+            cancel.set()

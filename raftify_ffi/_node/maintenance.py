@@ -60,7 +60,7 @@ def _allow_new_format(node: RunningNode, machine: Machine) -> None:
     if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
         # Not earlier: a new format would lock another application out of its own log.
         with suppress(RaftError):  # the node has stopped
-            node.change_setting("activate_format", "true")
+            node.native.allow_new_format()
 
 
 async def _take_required_snapshots(caller: NodeCaller, node: RunningNode, machine: Machine) -> None:

@@ -10,7 +10,7 @@ import inspect
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 import msgspec
 
@@ -20,8 +20,8 @@ from .._calls.call_marks import LATEST
 from .._calls.caller import Caller
 from .._calls.routes import Route, Routes, suffix_of
 from .._errors import Closed, FormatTooNew, InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
-from .._ffi.event_queue import Answer, query_arguments
-from .._ffi.library import lib
+from .._ffi.event_queue import Answer
+from .._ffi.node import NativeNode, NodeRequest
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._model.address import local_address
 from .._model.config import Config
@@ -42,7 +42,10 @@ from .read import Read
 from .running import RunningNode
 from .wait_reason import awaited
 
+P = ParamSpec("P")
 T = TypeVar("T")
+
+_SNAPSHOT_TIMEOUT_S: Final = 600.0
 
 
 class NodeCaller(Caller):
@@ -121,20 +124,24 @@ class NodeCaller(Caller):
         """
         return Read(self._open_node, self.opened, self.state, None, DEFAULT)
 
-    async def request(self, function: Any, *arguments: Any, timeout: Timeout, default: float | None = None) -> Any:
-        """Sends one request to the engine and returns its reply. `default` is the default deadline in seconds for this
-        kind of request, if it is not `request_timeout`.
-        """
-        default = self.default_timeout if default is None else default
+    async def request(
+        self, method: NodeRequest[P], timeout: Timeout, default: float, *args: P.args, **kwargs: P.kwargs
+    ) -> Any:
+        """Like `RunningNode.request`, but first waits until startup has finished."""
         seconds(timeout, None)  # reject an invalid timeout before anything is awaited
         node, left = await self.opened(timeout, default)
         try:
-            return await node.request(function, *arguments, timeout=left, default=default)
+            return await node.request(method, left, default, *args, **kwargs)
         finally:
             LATEST.ended()
 
+    async def admin_request(self, method: NodeRequest[P], timeout: Timeout, *args: P.args, **kwargs: P.kwargs) -> bytes:
+        """Makes a request whose default deadline is `conf_change_request_timeout`."""
+        reply: bytes = await self.request(method, timeout, self.config.conf_change_request_timeout, *args, **kwargs)
+        return reply
+
     async def snapshot(self, timeout: Timeout) -> SnapshotInfo:
-        return SnapshotInfo.from_json(await self.request(lib.raftify_snapshot, timeout=timeout, default=600.0))
+        return SnapshotInfo.from_json(await self.request(NativeNode.snapshot, timeout, _SNAPSHOT_TIMEOUT_S))
 
     # ---- the transport -----------------------------------------------------------------------------------------------
 
@@ -142,17 +149,17 @@ class NodeCaller(Caller):
     def default_timeout(self) -> float:
         return self.config.request_timeout
 
-    def outbox(self, once: bool) -> Outbox | None:
+    def outbox(self, in_session: bool) -> Outbox | None:
         node = self.running
-        return None if node is None else (node.once_outboxes if once else node.outboxes).here()
+        return None if node is None else (node.session_outboxes if in_session else node.outboxes).here()
 
-    async def open_outbox(self, once: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
+    async def open_outbox(self, in_session: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
         node, timeout = await self.opened(timeout)
-        return node.outbox(once=once), timeout
+        return node.outbox(in_session=in_session), timeout
 
     def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
         refuse_inside_store("query()")
-        return self.request(lib.raftify_query, *query_arguments(query, known), timeout=timeout)
+        return self.request(NativeNode.query, timeout, self.default_timeout, query, known)
 
     async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
         """Calls the `query` method of this node's store, which works even without a leader."""
@@ -293,7 +300,7 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
     begun, ended = asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(node.ended.wait())
     rejected = asyncio.ensure_future(machine.rejected.wait())
     # The engine fails this read immediately if the application is too old.
-    serves = asyncio.ensure_future(node.request(lib.raftify_read, timeout=limit, default=node.request_timeout))
+    serves = asyncio.ensure_future(node.request(NativeNode.read, limit, node.request_timeout))
     try:
         await asyncio.wait([begun, ended, rejected, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
         if serves.done() and isinstance(error := serves.exception(), FormatTooNew):

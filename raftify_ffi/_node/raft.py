@@ -19,8 +19,8 @@ from .._calls import integrity
 from .._calls.selections import NodeAt, Within
 from .._errors import Closed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
-from .._ffi.library import lib
 from .._ffi.logs import raft_log
+from .._ffi.node import NativeNode
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
 from .._legacy.aliases import also
 from .._legacy.eraftpb import encode_message
@@ -29,7 +29,7 @@ from .._model.address import checked_address, checked_node_id
 from .._model.config import Config
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.events import EventStream
-from .._model.members import Change, MemberChanges, native_changes
+from .._model.members import Change, MemberChanges
 from .._model.native_config import checked, invalid
 from .._model.peers import checked_peers, learners_of
 from .._model.prepare import quota_bytes
@@ -440,7 +440,7 @@ class Raft(Generic[S]):
         node = self._caller.node()
         changed = self.config.changes_to(config)
         for name, value in changed.items():
-            node.change_setting(name, value)
+            node.native.change_setting(name, value)
         node.set_request_timeout(config.request_timeout)
         self._caller.config = config
 
@@ -528,8 +528,8 @@ class Raft(Generic[S]):
         if inside_store():
             refuse_inside_store("propose()")
         command = data if type(data) is bytes else command_bytes(data)
-        if (outbox := self._caller.outbox(False)) is None:
-            outbox, timeout = await self._caller.open_outbox(False, timeout)
+        if (outbox := self._caller.outbox(in_session=False)) is None:
+            outbox, timeout = await self._caller.open_outbox(in_session=False, timeout=timeout)
         return await outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
 
     @overload
@@ -561,7 +561,7 @@ class Raft(Generic[S]):
         if not set(map(type, taken)) <= {bytes}:
             taken = [command_bytes(data) for data in taken]
 
-        outbox, timeout = await self._caller.open_outbox(False, timeout)
+        outbox, timeout = await self._caller.open_outbox(in_session=False, timeout=timeout)
         ms = milliseconds(timeout)
         if not taken:
             return []
@@ -717,13 +717,13 @@ class Raft(Generic[S]):
         when the transfer is complete.
         """
         refuse_inside_store("transfer_leader()")
-        to = 0 if node_id is None else checked_node_id(node_id)
-        await self._caller.request(lib.raftify_transfer_leader, to, timeout=timeout, default=self._change_timeout)
+        to = None if node_id is None else checked_node_id(node_id)
+        await self._caller.admin_request(NativeNode.transfer_leader, timeout, to)
 
     async def step_down(self, *, timeout: Timeout = DEFAULT) -> None:
         """Gives up leadership without naming a successor. The members then elect a leader."""
         refuse_inside_store("step_down()")
-        await self._caller.request(lib.raftify_step_down, timeout=timeout, default=self._change_timeout)
+        await self._caller.admin_request(NativeNode.step_down, timeout)
 
     # ---- membership --------------------------------------------------------------------------------------------------
 
@@ -832,8 +832,7 @@ class Raft(Generic[S]):
         node, left = await self._caller.opened(timeout, self._change_timeout)
         # Leave the default to the engine, which keeps waiting while a leader serves this node.
         left = DEFAULT if timeout is DEFAULT else left
-        text = own_ticket.to_json().encode()
-        await node.request(lib.raftify_join, text, len(text), timeout=left, default=self._change_timeout)
+        await node.request(NativeNode.join, left, self._change_timeout, own_ticket.to_json())
 
     async def leave(self, *, timeout: Timeout = DEFAULT) -> None:
         """Permanently removes this node from its cluster. Its id cannot be reused.
@@ -841,13 +840,10 @@ class Raft(Generic[S]):
         The node keeps running with the role `removed` until you close it.
         """
         refuse_inside_store("leave()")
-        await self._caller.request(lib.raftify_leave, timeout=timeout, default=self._change_timeout)
+        await self._caller.admin_request(NativeNode.leave, timeout)
 
     async def _change_members(self, changes: list[Change], timeout: Timeout) -> None:
-        table, count, _kept = native_changes(changes)
-        await self._caller.request(
-            lib.raftify_change_members, table, count, timeout=timeout, default=self._change_timeout
-        )
+        await self._caller.admin_request(NativeNode.change_members, timeout, changes)
 
     # ---- maintenance -------------------------------------------------------------------------------------------------
 
@@ -877,7 +873,7 @@ class Raft(Generic[S]):
         """
         refuse_inside_store("set_state_quota()")
         size = quota_bytes(quota)
-        await self._caller.request(lib.raftify_set_state_quota, size, timeout=timeout, default=self._change_timeout)
+        await self._caller.admin_request(NativeNode.set_state_quota, timeout, size)
 
     async def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
         """Takes a snapshot of this node's store, and returns its details.
@@ -919,7 +915,7 @@ class Raft(Generic[S]):
         """
         refuse_inside_store("verify()")
         return await integrity.verify(
-            lambda limit: self._caller.request(lib.raftify_verify, timeout=limit, default=self._change_timeout),
+            lambda limit: self._caller.admin_request(NativeNode.verify, limit),
             self._running_status,
             on_progress,
             timeout,
@@ -944,9 +940,7 @@ class Raft(Generic[S]):
         refuse_inside_store("repair()")
         node_id = checked("source", "count", source)
         return await integrity.repair(
-            lambda limit: self._caller.request(
-                lib.raftify_repair, node_id, timeout=limit, default=self._change_timeout
-            ),
+            lambda limit: self._caller.admin_request(NativeNode.repair, limit, node_id),
             self._running_status,
             on_progress,
             timeout,
@@ -955,9 +949,7 @@ class Raft(Generic[S]):
     async def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
         """Stops reporting this node's `Verification.replaced_states`, and returns them. Their backups stay."""
         refuse_inside_store("acknowledge_replaced_states()")
-        reply = await self._caller.request(
-            lib.raftify_acknowledge_replaced_states, timeout=timeout, default=self._change_timeout
-        )
+        reply = await self._caller.admin_request(NativeNode.acknowledge_replaced_states, timeout)
         return tuple(map(ReplacedState.from_json, json.loads(reply)))
 
     async def _running_status(self, timeout: Timeout) -> Status:
@@ -982,7 +974,7 @@ class Raft(Generic[S]):
     async def _send_message(self, message: Message, timeout: Timeout) -> None:
         refuse_inside_store("send_message()")
         encoded = encode_message(message)
-        await self._caller.request(lib.raftify_send_message, encoded, len(encoded), timeout=timeout)
+        await self._caller.request(NativeNode.send_message, timeout, self.config.request_timeout, encoded)
 
 
 async def wait_for_termination(raft: Raft[Any], *, timeout: Duration | None = None) -> None:

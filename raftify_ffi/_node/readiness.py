@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from .._errors import RaftError, Removed
-from .._ffi.library import lib
+from .._ffi.node import NativeNode
 from .._model.background import CLOSED
 from .._replicated.machine import Machine
 from .running import RunningNode
@@ -21,7 +21,7 @@ async def watch_readiness(node: RunningNode, machine: Machine | None) -> None:
             await node.progressed(_RETRY_DELAY_S)
             continue
         try:
-            await node.request(lib.raftify_read, timeout=None, default=node.request_timeout)
+            await node.request(NativeNode.read, timeout=None, default=node.request_timeout)
         except (*CLOSED, Removed):
             return
         except RaftError:  # the status has the reason, such as a full disk

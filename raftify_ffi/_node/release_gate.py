@@ -90,7 +90,7 @@ class ReleaseGate:
             advice = "raise the class's `version=`, and see what to mark with `raftify_cli rehearse --store NEW --against OLD`"
             raise _refusal(where, [Change("it lacks the active version, or defines it differently", advice)], "")
 
-    def check_member(self, node_id: str, code: Fingerprint, active: int, replayed: Collection[int]) -> None:
+    def check_member(self, node_id: int, code: Fingerprint, active: int, replayed: Collection[int]) -> None:
         """Raises `WrongDirectory` unless this release may run beside that of a member."""
         comparison = Comparison(Release(code), self._release, active, replayed, may_be_older=True)
         if problems := comparison.problems(is_accepted=self.is_accepted(code)):

@@ -7,23 +7,20 @@ and then delegates to these.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import json
 import os
 import time
 from collections.abc import Coroutine
 from dataclasses import replace
-from typing import Any
+from typing import Any, ParamSpec
 
 from .._apply.applier import Applier
 from .._apply.replies import text_of
-from .._bridge.proposals import FROM_NODE, ONCE_FROM_NODE, Outbox, Outboxes, outbox_of
+from .._bridge.proposals import Outbox, Outboxes, outbox_of
 from .._bridge.reads import Readers
 from .._bridge.registry import bridge_of_running_loop
 from .._errors import Closed, MachineFailed, RaftError, RaftTimeout, plain_copy
-from .._ffi.library import ffi, lib
 from .._ffi.logs import NodeLog, loggers_of
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode, NodeRequest
 from .._ffi.timeouts import Timeout, milliseconds, remaining, seconds
 from .._model.events import Event, EventHub, EventStream, RoleChanged
 from .._model.status import Role, Status
@@ -31,6 +28,8 @@ from .._model.task_reports import TaskReports
 from .._telemetry.histograms import Durations, Measures
 from .._telemetry.metrics import Disk, metrics_of
 from .._util.latch import Latch
+
+P = ParamSpec("P")
 
 
 class RunningNode:
@@ -49,7 +48,7 @@ class RunningNode:
         self.home = self.bridge.loop
 
         # Startup sets these once the engine has opened the node.
-        self.handle: Pointer | None = None
+        self.native_or_none: NativeNode | None = None
         self.directory: str | None = None
         self.applier: Applier | None = None
         self.tasks = TaskReports()
@@ -66,7 +65,7 @@ class RunningNode:
         #: The outboxes for proposals, one for each event loop that calls the node. In a forked child there are none.
         self.outboxes = Outboxes()
         #: The outboxes for commands in a session, which are applied at most once.
-        self.once_outboxes = Outboxes()
+        self.session_outboxes = Outboxes()
         #: The home loop's readers, created on the first read.
         self.readers: Readers | None = None
 
@@ -103,18 +102,18 @@ class RunningNode:
     def closed_during_startup(self) -> Closed:
         return Closed(f"{self.name} was closed while it was starting")
 
-    def attach(self, pointer: Pointer) -> None:
+    def attach(self, native: NativeNode) -> None:
         """Takes the engine's node, which has just opened."""
-        self.handle = pointer
-        self.tasks = TaskReports(pointer)
+        self.native_or_none = native
+        self.tasks = TaskReports(native)
 
     def abandon_in_child(self) -> None:
         """Makes every call in a forked child raise `Forked`."""
         self.outboxes = Outboxes()
-        self.once_outboxes = Outboxes()
+        self.session_outboxes = Outboxes()
         self.readers = None
-        if self.handle is not None:
-            self.handle.abandon_in_child()
+        if self.native_or_none is not None:
+            self.native_or_none.abandon_in_child()
 
     # ---- tasks on the home loop --------------------------------------------------------------------------------------
 
@@ -133,65 +132,58 @@ class RunningNode:
     # ---- requests ----------------------------------------------------------------------------------------------------
 
     @property
-    def pointer(self) -> Pointer:
-        """The node's pointer for calls into the engine. Raises `Closed` before the node is open and after it has
-        stopped.
-        """
+    def native(self) -> NativeNode:
+        """The engine's node. Using it raises `Closed` before the node is open and after it has stopped."""
         self.bridge.check()
-        if self.handle is None:
+        if self.native_or_none is None:
             raise Closed(f"{self.name} is not open")
-        return self.handle
+        return self.native_or_none
 
-    async def request(self, function: Any, *arguments: Any, timeout: Timeout, default: float) -> Any:
-        """Calls `function(node, token, *arguments, timeout_ms, error)` of the library and returns
-        the data of its completion."""
-        pointer, timeout_ms = self.pointer, milliseconds(timeout)
+    async def request(
+        self, method: NodeRequest[P], timeout: Timeout, default: float, *args: P.args, **kwargs: P.kwargs
+    ) -> Any:
+        """Submits a request with a method of `NativeNode`, and returns its reply. `default` is the engine's default
+        deadline for that method, in seconds.
+        """
+        native = self.native
+        timeout_ms = milliseconds(timeout)
 
         def submit(token: int) -> None:
-            pointer.call(function, token, *arguments, timeout_ms)
-
-        def withdraw(token: int) -> None:
-            with contextlib.suppress(RaftError):  # the node has stopped, which also ends the request
-                pointer.call(lib.raftify_withdraw, [token], 1)
+            method(native, token, timeout_ms, *args, **kwargs)
 
         # Otherwise a watch would continue for up to 30 seconds after its caller has gone.
-        given_up = withdraw if function is lib.raftify_query else None
-        return await self.bridge.request(submit, seconds(timeout, default), given_up)
+        withdraw = native.withdraw if method is NativeNode.query else None
+        return await self.bridge.request(submit, seconds(timeout, default), withdraw)
 
-    def outbox(self, *, once: bool = False) -> Outbox:
-        """Returns the calling event loop's outbox. With `once`, returns the one for at-most-once commands."""
+    def outbox(self, *, in_session: bool) -> Outbox:
+        """Returns the calling event loop's outbox."""
         self.bridge.check()
         if not self.accepts_proposals:
             raise Closed(f"{self.name} is closed", committed=False)
-        outboxes, way = (self.once_outboxes, ONCE_FROM_NODE) if once else (self.outboxes, FROM_NODE)
-        return outbox_of(outboxes, self.bridge, self.pointer, way, self.measures, self.request_timeout)
+        outboxes = self.session_outboxes if in_session else self.outboxes
+        return outbox_of(outboxes, self.bridge, self.native, in_session, self.measures, self.request_timeout)
 
     def reject_proposals(self) -> None:
         """Makes later proposals raise `Closed`."""
         self.accepts_proposals = False
         self.outboxes.clear()
-        self.once_outboxes.clear()
+        self.session_outboxes.clear()
 
     def report_state_size(self) -> None:
         """Tells the engine about a change of the state's size that no command has caused."""
         if self.applier is not None:
             self.applier.report_state_size()
 
-    def change_setting(self, name: str, value: str) -> None:
-        """Changes a setting of the library while the node runs."""
-        key, text = name.encode(), value.encode()
-        self.pointer.call(lib.raftify_node_set, key, len(key), text, len(text))
-
     def set_request_timeout(self, request_timeout: float) -> None:
         """Changes the default deadline of calls."""
         self.request_timeout = request_timeout
         # The outboxes of other event loops have the old timeout. They are recreated on the next call.
         self.outboxes.clear()
-        self.once_outboxes.clear()
+        self.session_outboxes.clear()
 
     def open_readers(self) -> Readers:
         """Creates the readers. Must be called on the home loop."""
-        self.readers = Readers(self.home, self.bridge.waiters, self.pointer)
+        self.readers = Readers(self.home, self.bridge.waiters, self.native)
         return self.readers
 
     # ---- status and events -------------------------------------------------------------------------------------------
@@ -206,7 +198,7 @@ class RunningNode:
         return self._final_status or Status(self.node_id, self.addr, Role.STOPPED)
 
     def _read_status(self) -> Status:
-        status = Status.from_json(self.status_text())
+        status = Status.from_json(self.native.status_json())
         if status.role is Role.STOPPED and status.error is None and (failure := self.store_failure()):
             status = replace(status, error=str(failure))  # the library knows only that it was closed
 
@@ -225,8 +217,9 @@ class RunningNode:
         """Returns the metrics of the node. May be called from any thread."""
         durations = {"propose": self.measures.propose.read(), "apply": self.measures.apply.read()}
         try:
-            found = json.loads(self.status_text())["durations"]
-            durations |= {name: Durations(**found[name], bounds=found["bounds"]) for name in ("commit", "sync")}
+            engine = self.native.status().durations
+            durations["commit"] = Durations(engine.commit.counts, engine.commit.seconds, engine.bounds)
+            durations["sync"] = Durations(engine.sync.counts, engine.sync.seconds, engine.bounds)
         except Closed:
             pass  # the engine has no measurements yet, or freed them with the node
         return metrics_of(self.status(), durations, self.measures.failures(), self.disk())
@@ -240,15 +233,6 @@ class RunningNode:
         except OSError:
             return None
         return Disk(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
-
-    def status_text(self) -> bytes:
-        """Returns the engine's status as JSON, which has more fields than `Status`. Thread-safe."""
-        text, size = ffi.new("char **"), ffi.new("size_t *")
-        self.pointer.call(lib.raftify_node_status, text, size)
-        try:
-            return bytes(ffi.unpack(text[0], size[0]))
-        finally:
-            lib.raftify_string_free(text[0])
 
     def store_failure(self) -> RaftError | None:
         """Returns the error for a node that was closed because its store had failed."""

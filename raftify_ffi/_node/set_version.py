@@ -6,7 +6,7 @@ import asyncio
 import time
 
 from .._calls.activation import check_activation
-from .._ffi.library import lib
+from .._ffi.node import NativeNode
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.store_interface import Store
 from .conditions import wait_for_conditions
@@ -22,7 +22,7 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
         _, timeout = await caller.opened(timeout, default)
         timeout = await check_activation(caller, version, timeout, default)
 
-    await caller.request(lib.raftify_set_machine_version, version, timeout=timeout, default=default)
+    await caller.admin_request(NativeNode.set_machine_version, timeout, version)
 
 
 async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit: float | None) -> float | None:

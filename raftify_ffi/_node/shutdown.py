@@ -20,8 +20,7 @@ from .._apply.applier import Applier
 from .._bridge.cross_loop import stands_still
 from .._bridge.routing import Source
 from .._errors import RaftError, Removed
-from .._ffi.library import lib
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode
 from .._ffi.timeouts import milliseconds
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
 from .._model.status import Role
@@ -67,10 +66,10 @@ class Shutdown:
 
     # ---- noticing that the node must stop ----------------------------------------------------------------------------
 
-    def supervise(self, applier: Applier, pointer: Pointer) -> None:
+    def supervise(self, applier: Applier, native: NativeNode) -> None:
         """Starts serving the store. From now on, if either the applier or the engine stops, so does the other."""
         self._applier_task = self._node.create_task(self._supervise_applier(applier))
-        self._finish_task = self._node.create_task(self._finish(applier, pointer))
+        self._finish_task = self._node.create_task(self._finish(applier, native))
 
     async def _supervise_applier(self, applier: Applier) -> None:
         """Closes the node if the applier exits first, because commands would no longer be applied."""
@@ -168,15 +167,14 @@ class Shutdown:
     def begin_close(self, limit: float | None) -> None:
         """Asks the engine to stop the node within `limit` seconds. Thread-safe."""
         self.is_requested = True
-        pointer = self._node.handle
-        if pointer is None:
+        native = self._node.native_or_none
+        if native is None:
             return
         if limit is not None:
             self._grace = limit
 
         try:
-            with pointer as raw:
-                lib.raftify_node_close(raw, milliseconds(limit))
+            native.close(milliseconds(limit))
         except RaftError:
             return  # the node has already stopped
 
@@ -190,7 +188,7 @@ class Shutdown:
         self.is_finishing = True
         self._engine_stopped.set(error)
 
-    async def _finish(self, applier: Applier, pointer: Pointer) -> None:
+    async def _finish(self, applier: Applier, native: NativeNode) -> None:
         """Completes the shutdown after the engine's last record.
 
         This task lasts as long as the node, because `asyncio.run` waits only for the tasks that it has cancelled.
@@ -206,13 +204,13 @@ class Shutdown:
                 self._snapshot_task.cancel()
                 await asyncio.wait([self._snapshot_task])
             self._record_last_command(applier)
-            await in_thread(lambda: pointer.retire(lib.raftify_node_free))
+            await in_thread(native.free)
         except asyncio.CancelledError:
             # The event loop is shutting down, so do the rest without awaiting.
             self.close_hard()
             raise
         finally:
-            self._node.bridge.sources.detach(pointer.number)
+            self._node.bridge.sources.detach(native.number)
             await self.end(error)
 
     def _save_outcome(self, applier: Applier, error: RaftError | None) -> RaftError | None:
@@ -299,11 +297,11 @@ class Shutdown:
             except asyncio.TimeoutError:
                 if await other_loop.home_runs():
                     continue
-            if node.handle is None:
+            if node.native_or_none is None:
                 raise stands_still(node.home, limit or 0, None)
-            await in_thread(partial(self._release_directory, node.handle))
+            await in_thread(partial(self._release_directory, node.native_or_none))
 
-    def _release_directory(self, pointer: Pointer) -> None:
+    def _release_directory(self, native: NativeNode) -> None:
         """Runs on a separate thread, regardless of the home loop. The directory's next user may also take over the
         store's files, so this node applies nothing further.
         """
@@ -312,7 +310,7 @@ class Shutdown:
             self._node.applier.request_stop()
         self._node.log.warning("closed without its event loop, because that loop is blocked or not running")
 
-        pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
+        native.free(EXIT_TIMEOUT_S)
         self.on_engine_stopped(None)
         self._notify_other_loops()
 
@@ -322,10 +320,10 @@ class Shutdown:
         self.is_finishing = True
 
         is_freed = True
-        if (pointer := self._node.handle) is not None:
-            with contextlib.suppress(RaftError), pointer as raw:  # the node may have stopped
-                lib.raftify_node_close(raw, 0)
-            is_freed = pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
+        if (native := self._node.native_or_none) is not None:
+            with contextlib.suppress(RaftError):  # the node may have stopped
+                native.close(0)
+            is_freed = native.free(EXIT_TIMEOUT_S)
 
         applier = self._node.applier
         if applier is not None and applier.scheduler.threads is not None:

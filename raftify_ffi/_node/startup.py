@@ -7,8 +7,6 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
-import msgspec
-
 from .._apply.replies import text_of
 from .._bridge.open_node import Opening
 from .._bridge.routing import Source
@@ -19,9 +17,8 @@ from .._errors import (
     RaftTimeout,
     StateDiverged,
 )
-from .._ffi.library import lib
 from .._ffi.logs import LEVEL_POLL_INTERVAL_S, level_name
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode
 from .._model.config import Config
 from .._model.paths import expand_path, resolved
 from .._util.cancel_scope import shielded, within_seconds
@@ -102,7 +99,7 @@ class Startup:
 
         sources.starts()
         try:
-            pointer = await self._open()
+            native = await self._open()
         except BaseException as error:
             self._failure = error
             sources.started()
@@ -111,13 +108,13 @@ class Startup:
             await self._shutdown.end(reason)
             raise
 
-        node.attach(pointer)
-        applier = self._host.attach(pointer)
-        self._shutdown.supervise(applier, pointer)
+        node.attach(native)
+        applier = self._host.attach(native)
+        self._shutdown.supervise(applier, native)
         self._host.start_checks()
-        sources.attach(pointer.number, self._source)
+        sources.attach(native.number, self._source)
         sources.started()
-        self._report_periodically(pointer)
+        self._report_periodically(native)
 
         if self._shutdown.is_requested:
             self._shutdown.begin_close(0)
@@ -125,7 +122,7 @@ class Startup:
         if self._shutdown.is_requested:
             raise node.closed_during_startup()
 
-    async def _open(self) -> Pointer:
+    async def _open(self) -> NativeNode:
         """Opens the store, and then the node in the engine. From then on, the node holds its directory."""
         node = self._node
         name = f"node-{node.node_id}"
@@ -143,14 +140,14 @@ class Startup:
                 await self._conflict.resolve(directory, error, has_read_store=has_read_store)
         raise node.closed_during_startup()
 
-    async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> Pointer:
+    async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> NativeNode:
         node = self._node
         if self._shutdown.is_requested:
             raise node.closed_during_startup()
 
         opening = Opening(
             node.bridge.runtime,
-            node.bridge.queue.raw,
+            node.bridge.queue,
             self._config,
             node.node_id,
             node.addr,
@@ -161,14 +158,14 @@ class Startup:
             {"log_level": self._log_level, **settings},
         )
         try:
-            raw = await node.bridge.open(opening)
+            native = await node.bridge.open(opening)
         except StateDiverged as error:
             if not await self._host.reset_diverged(directory, error.index):
                 raise
             return await self._open()
 
         node.directory = str(directory)
-        return Pointer(raw, lib.raftify_node_number(raw), node.name)
+        return native
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         """Passes the outcome to the calls that arrived during startup."""
@@ -186,15 +183,14 @@ class Startup:
             node.events.end(None)
             node.ended.set(None)
 
-    def _report_periodically(self, pointer: Pointer) -> None:
+    def _report_periodically(self, native: NativeNode) -> None:
         """Tells the engine what changes without notice: the levels of the loggers, and the use of the shares."""
         if self._shutdown.is_finishing:
             return
-        self._node.home.call_later(LEVEL_POLL_INTERVAL_S, self._report_periodically, pointer)
+        self._node.home.call_later(LEVEL_POLL_INTERVAL_S, self._report_periodically, native)
 
         with contextlib.suppress(RaftError):  # the node has stopped
             if (level := level_name(self._node.loggers)) != self._log_level:
-                text = level.encode()
-                pointer.call(lib.raftify_node_set_log_level, text, len(text))
+                native.set_log_level(level)
                 self._log_level = level
-            self._node.change_setting("shares", msgspec.json.encode(self._host.shares()).decode())
+            native.report_shares(self._host.shares())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 from functools import partial
 from pathlib import Path
@@ -17,9 +16,17 @@ from .._apply.reused_stores import reset_if_reused
 from .._capacity.host import resident_memory
 from .._capacity.plan import NodePlan, ShareOwner
 from .._errors import RaftError, WrongDirectory
+from .._ffi.constants import (
+    EVENT_APPLY,
+    EVENT_DIGEST,
+    EVENT_PREPARE,
+    EVENT_QUERY,
+    EVENT_QUERY_CANCELLED,
+    EVENT_RESTORE,
+    EVENT_SNAPSHOT,
+)
 from .._ffi.event_queue import Record
-from .._ffi.library import lib
-from .._ffi.pointer import Pointer
+from .._ffi.node import NativeNode
 from .._model.config import Config, hung_program_of
 from .._model.native_config import checked
 from .._model.reentrancy import as_store
@@ -27,7 +34,6 @@ from .._model.status import ShareStatus
 from .._model.store_interface import Host, Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.machine import Machine
-from .._replicated.state_id import repair_index_of
 from .._telemetry.tracing import ApplySpans
 from .changed_code import CodeWatch
 from .readiness import watch_readiness
@@ -35,14 +41,6 @@ from .rebuild import Rebuild
 from .running import RunningNode
 from .store_reports import StoreReports
 from .switch_check import check_until_switch
-
-_EVENT_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
-_EVENT_PREPARE: Final[int] = lib.RAFTIFY_EVENT_PREPARE
-_EVENT_SNAPSHOT: Final[int] = lib.RAFTIFY_EVENT_SNAPSHOT
-_EVENT_DIGEST: Final[int] = lib.RAFTIFY_EVENT_DIGEST
-_EVENT_RESTORE: Final[int] = lib.RAFTIFY_EVENT_RESTORE
-_EVENT_QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
-_EVENT_QUERY_CANCELLED: Final[int] = lib.RAFTIFY_EVENT_QUERY_CANCELLED
 
 #: The library format of a store that declares none.
 _FIRST_FORMAT: Final = 1
@@ -125,21 +123,21 @@ class StoreHost:
         node.loggers["raft"].error(f"{node.name} {self._rebuild}", extra={"node_id": node.node_id})
         return True
 
-    def attach(self, pointer: Pointer) -> Applier:
+    def attach(self, native: NativeNode) -> Applier:
         """Connects the store to the engine's node, which has just opened. Returns the applier for `serve`."""
         node = self._node
         self._reports.node_opened()
-        status = json.loads(node.status_text())
+        status = native.status()
         if self.code is not None:
-            self.code.begin(node, status["held_index"], status["snapshot_index"])
+            self.code.begin(node, status.held_index, status.snapshot_index)
 
         applier = Applier(
-            pointer,
+            native,
             node.log,
             self.store,
             self._config.on_apply_error == "stop",
             node.bridge.waiters,
-            held_index=status.get("held_index", 0),
+            held_index=status.held_index,
             on_progress=node.progress.set,
             durations=node.measures.apply,
             spans=self._spans,
@@ -152,8 +150,8 @@ class StoreHost:
             scheduler = applier.scheduler
             scheduler.read_on(QueryThreads(hung_program_of(self._config), scheduler.postpone, node.log))
         if self.machine is not None:
-            self.machine.repair_index = lambda: repair_index_of(node.status_text())
-        self._queries = Queries(pointer, self.store.query, applier, node.log)
+            self.machine.repair_index = native.repair_index
+        self._queries = Queries(native, self.store.query, applier, node.log)
         return applier
 
     def start_checks(self) -> None:
@@ -161,7 +159,7 @@ class StoreHost:
         node = self._node
         self._background.append(node.spawn("readiness", "the readiness check", watch_readiness(node, self.machine)))
         if self.store.switch_version and node.directory is not None:
-            checks = check_until_switch(self.store, Path(node.directory), node.status_text, node.change_setting)
+            checks = check_until_switch(self.store, Path(node.directory), node.native)
             self._background.append(node.spawn("switch_check", "the switch check", checks))
 
     # ---- serving -----------------------------------------------------------------------------------------------------
@@ -193,25 +191,26 @@ class StoreHost:
         applier = self._node.applier
         assert applier is not None and self._queries is not None
 
-        token, index, _, data, _, kind, _, count, version = record
-        if kind == _EVENT_APPLY:
-            # The record ends with the format if the store supports more than one.
-            format = int.from_bytes(data[-4:], "little") if self.store.format > _FIRST_FORMAT else _FIRST_FORMAT
-            applier.put(ApplyRequest(token, count, data, version, index, format))
-        elif kind == _EVENT_PREPARE:
-            applier.put(PrepareRequest(token, count, data, version, time.monotonic()))
-        elif kind == _EVENT_QUERY:
-            if count and self.store.watched is not None:
-                self.store.watched.add(token, data)
-            self._queries.put(token, data)
-        elif kind == _EVENT_QUERY_CANCELLED:
-            self._queries.cancel(token)
-        elif kind == _EVENT_SNAPSHOT:
-            applier.put(SnapshotRequest(token, index))
-        elif kind == _EVENT_RESTORE:
-            applier.put(RestoreRequest(token, index))
-        elif kind == _EVENT_DIGEST:
-            applier.put(DigestRequest(token, index, data))
+        if record.kind == EVENT_APPLY:
+            format = _FIRST_FORMAT
+            if self.store.format > _FIRST_FORMAT:  # the record then ends with the active format
+                format = int.from_bytes(record.data[-4:], "little")
+            applier.put(ApplyRequest(record.token, record.count, record.data, record.version, record.index, format))
+        elif record.kind == EVENT_PREPARE:
+            applier.put(PrepareRequest(record.token, record.count, record.data, record.version, time.monotonic()))
+        elif record.kind == EVENT_QUERY:
+            is_watch = record.count != 0
+            if is_watch and self.store.watched is not None:
+                self.store.watched.add(record.token, record.data)
+            self._queries.put(record.token, record.data)
+        elif record.kind == EVENT_QUERY_CANCELLED:
+            self._queries.cancel(record.token)
+        elif record.kind == EVENT_SNAPSHOT:
+            applier.put(SnapshotRequest(record.token, record.index))
+        elif record.kind == EVENT_RESTORE:
+            applier.put(RestoreRequest(record.token, record.index))
+        elif record.kind == EVENT_DIGEST:
+            applier.put(DigestRequest(record.token, record.index, record.data))
 
     def shares(self) -> list[ShareStatus]:
         """Returns the shares of memory and disk that the engine does not know."""
@@ -254,7 +253,7 @@ class StoreHost:
     async def close(self, error: RaftError | None) -> None:
         """Closes the store. If startup is still waiting for it, that fails with `error`."""
         if not self.serving.done():
-            if self._node.handle is None:
+            if self._node.native_or_none is None:
                 self.serving.cancel()  # startup raises its own error
             else:
                 self.serving.set_exception(error or self._node.closed_during_startup())

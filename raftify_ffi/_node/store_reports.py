@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 from typing import NamedTuple
 
 from .._errors import RaftError
@@ -41,26 +40,27 @@ class StoreReports:
         notices = ". Also, ".join(one.text for one in self._notices.values() if one.text)
         alarms = ". Also, ".join(one.text for one in self._notices.values() if one.is_alarm)
         with contextlib.suppress(RaftError):  # the node has stopped
-            self._node.change_setting("store_notice", notices)
-            self._node.change_setting("store_alarm", alarms)
+            self._node.native.report_store_problems(notices, alarms)
 
     def set_disk_room(self, room: DiskRoom | None) -> None:
         self._disk_room = room
         with contextlib.suppress(RaftError):  # the node has stopped, or has yet to open
-            text = "" if room is None else f"{max(room.for_growth, 0)} {max(room.for_freeing, 0)} {room.reason}"
-            self._node.change_setting("store_disk_room", text)
+            if room is None:
+                self._node.native.clear_disk_room()
+            else:
+                self._node.native.report_disk_room(room.for_growth, room.for_freeing, room.reason)
 
     def state_quota(self) -> int | None:
         """Returns the cluster's state quota, if it is enforced."""
         try:
-            quota = json.loads(self._node.status_text()).get("quota")
+            quota = self._node.native.status().quota
         except RaftError:  # the node has stopped
             return None
-        return int(quota["limit"]) if quota and quota["enforced"] else None
+        return quota.limit if quota is not None and quota.enforced else None
 
     def disk_status(self) -> DiskStatus | None:
         try:
-            disk = json.loads(self._node.status_text()).get("disk")
+            disk = self._node.native.status().disk
         except RaftError:  # the node has stopped
             return None
-        return None if disk is None else DiskStatus(disk["state"], disk["room"])
+        return None if disk is None else DiskStatus(disk.state, disk.room)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import secrets
 from typing import Final, NamedTuple
 
-from msgspec import Struct, json, msgpack
+from msgspec import msgpack
 
 from .context import Moment
 from .replicated import LIBRARY
@@ -31,25 +31,6 @@ class StateId(NamedTuple):
     #: The index of the cluster's latest repair, or 0. A catch-up snapshot that has replaced a diverged state on this
     #: node counts as a repair.
     repair_index: int
-
-
-class _Replacement(Struct, frozen=True):
-    index: int = 0
-
-
-class _Verification(Struct, frozen=True):
-    replaced_states: tuple[_Replacement, ...] = ()
-
-
-class _Status(Struct):
-    repair: _Replacement = _Replacement()
-    verification: _Verification = _Verification()
-
-
-def repair_index_of(status_json: bytes) -> int:
-    """Returns the `repair_index` for a node's status. It runs for each wrapped query, so it decodes nothing else."""
-    status = json.decode(status_json, type=_Status)
-    return max(one.index for one in (status.repair, *status.verification.replaced_states))
 
 
 def new_restore_id() -> bytes:

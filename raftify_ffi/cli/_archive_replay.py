@@ -66,10 +66,7 @@ class ReplayFiles:
 
     def check(self) -> None:
         """Runs the library's checks of a restore, without writing one."""
-        from .._ffi.library import ffi
         from .._ffi.offline import rebuild_with_log
 
         target = self.last_index, None
-        rebuild_with_log(
-            self.base, self.log, "", {}, node_id=0, token="", target=target, newest=(0, 0), cancel=ffi.NULL
-        )
+        rebuild_with_log(self.base, self.log, "", {}, node_id=0, token="", target=target, newest=(0, 0))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 
+from raftify_ffi._ffi.node import NativeNode
 from raftify_ffi._model.store_requests import ApplyRequest
 
 ENTRY = struct.Struct("=QQQQIIQ")
@@ -16,10 +17,13 @@ class Clock:
         return self.now
 
 
-class Node:
+class Node(NativeNode):
     """Stands for the library. It only accepts calls."""
 
-    def call(self, *_: object) -> None:
+    def __init__(self) -> None:
+        super().__init__(None, lambda _: None, 1, "node 1")
+
+    def _call(self, *_: object) -> None:
         pass
 
 

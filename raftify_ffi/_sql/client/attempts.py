@@ -263,7 +263,7 @@ class Attempt:
                 while True:
                     request = write_request(self._id, 1, Action.BEGIN, first, options, b"", header)
                     try:
-                        reply = await caller.propose(request, remaining(limit, started), once=False)
+                        reply = await caller.propose(request, remaining(limit, started), in_session=False)
                         break
                     except RaftError as error:
                         if isinstance(error, Refused) and error.code == "sqlite3.ProgrammingError":
@@ -298,7 +298,7 @@ class Attempt:
         started, left = time.monotonic(), limit
         while True:
             try:
-                return await self._caller.propose(request, left, once=False)
+                return await self._caller.propose(request, left, in_session=False)
             except RaftError as error:
                 if not _may_repeat(error) or remaining(limit, started) == 0:
                     raise
@@ -332,7 +332,7 @@ class Attempt:
             await asyncio.sleep(_SLOW_HEARTBEAT_S)
             await self._caller.ask(write_query("SELECT 1", (), None), None, DEFAULT)
 
-        reply = asyncio.create_task(self._caller.propose(request, DEFAULT, once=False, is_heartbeat=True))
+        reply = asyncio.create_task(self._caller.propose(request, DEFAULT, in_session=False, is_heartbeat=True))
         tasks = [reply, asyncio.create_task(query_later())]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -393,7 +393,7 @@ async def terminate(caller: Caller, name: str, timeout: float) -> str:
     # A leader of an older release sees only the rollback of an unknown transaction, which has no effect.
     header = RequestHeader(BATCH_BYTES, termination=Termination(name, this_process()))
     request = write_request(os.urandom(ID_BYTES), 0, Action.ROLLBACK, header=header)
-    reply = await caller.propose(request, timeout, once=False)
+    reply = await caller.propose(request, timeout, in_session=False)
     if reply == NO_RESULTS:
         raise sql_error(
             "the leader runs a release that cannot end a transaction; upgrade it, or stop the transaction's process",

@@ -28,7 +28,7 @@ from raftify_ffi import (
 from raftify_ffi._bridge import bridge as _bridge
 from raftify_ffi._bridge import registry
 from raftify_ffi._bridge.open_node import Opening
-from raftify_ffi._ffi.library import lib
+from raftify_ffi._ffi.runtime import NativeRuntime
 
 # ---- loops that are closed under those who use them ------------------------------------------------------------------------------------
 
@@ -82,18 +82,14 @@ def test_nothing_is_freed_before_a_start_call_is_back(tmp_path: Path, monkeypatc
         return opening(self)
 
     monkeypatch.setattr(Opening, "_open", slow)
-    free, freed = lib.raftify_runtime_free, threading.Event()
+    free, freed = NativeRuntime.free, threading.Event()
 
-    class Library:
-        def __getattr__(self, name: str) -> Any:
-            return getattr(lib, name)
+    def checked_free(runtime: NativeRuntime) -> None:
+        assert go.is_set()
+        freed.set()
+        free(runtime)
 
-        def raftify_runtime_free(self, runtime: Any) -> Any:
-            assert go.is_set()
-            freed.set()
-            return free(runtime)
-
-    monkeypatch.setattr(_bridge, "lib", Library())
+    monkeypatch.setattr(NativeRuntime, "free", checked_free)
 
     async def body() -> None:
         task = asyncio.ensure_future(node(tmp_path).run())

@@ -212,10 +212,10 @@ class SimulatedCaller(RemoteCaller):
         super().__init__()
         self.link = link
 
-    def outbox(self, once):
+    def outbox(self, in_session):
         return self.link
 
-    async def open_outbox(self, once, timeout):
+    async def open_outbox(self, in_session, timeout):
         return self.link, timeout
 
     def ask(self, query, known, timeout):

@@ -70,7 +70,7 @@ async def test_a_handler_that_comes_in_the_middle_of_a_call_may_ask_for_the_stat
         running = raft._running
         assert running is not None
         # This is the state of the thread when a signal comes while it proposes.
-        with running.pointer._lock:
+        with running.native._lock:
             assert raft.status.node_id == 1
 
 

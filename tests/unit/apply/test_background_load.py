@@ -21,7 +21,7 @@ async def test_a_slice_is_reported_at_ten_times_its_cost_only_while_the_node_is_
     monkeypatch.setattr(digests, "time", clock := Clock())
     reported: list[float] = []
     store: Any = SimpleNamespace(digest=lambda cursor: StateDigest([], seconds=0.5))
-    answers: Any = SimpleNamespace(digest_done=lambda request, digest: reported.append(digest.seconds))
+    answers: Any = SimpleNamespace(digest_done=lambda request, digest: reported.append(digest.raw.seconds))
     digester, index = digests.Digester(store, Scheduler(), answers, NodeLog(1)), 0
     for entries_per_s in (1_000_000, 10, 900, 1100, 50_000, 1):  # the first slice has no rate yet
         index, clock.now = index + 2 * entries_per_s, clock.now + 2

@@ -44,7 +44,7 @@ async def test_the_loop_gets_its_turns(
     for module in (_applier, scheduler):
         monkeypatch.setattr(module, "time", clock)
     store = kind(clock)
-    applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
+    applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))
     task = asyncio.create_task(applier.run())
     await asyncio.sleep(0)
     applier.put(batch(micros))

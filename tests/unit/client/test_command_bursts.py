@@ -116,8 +116,8 @@ async def test_the_status_lists_the_shares_of_the_engine_and_then_those_of_the_a
     ):
         await client.within(TIMEOUT).call(Sink.put, bytes(100_000))
         with pytest.raises(InvalidConfig, match=r"shares: .*use a JSON list"):
-            raft._caller.node().change_setting("shares", json.dumps([{**own, "resource": "time"}]))
-        raft._caller.node().change_setting("shares", json.dumps([own]))
+            raft._caller.node().native.report_shares([{**own, "resource": "time"}])
+        raft._caller.node().native.report_shares([own])
         shares = await shares_of(client)
     parts = ["calls", "pending", "uncommitted", "replies"]
     assert list(shares)[:6] == ["buffers", *parts, "log_cache"]

@@ -12,7 +12,7 @@ import pytest
 from stores import KeyValue
 
 from raftify_ffi import Config, InitialRole, InvalidConfig, Peer, Peers, Raft, RaftConfig, ReadOnlyOption
-from raftify_ffi._model.native_config import NativeConfig
+from raftify_ffi._ffi.config import NativeConfig
 
 BAD: list[tuple[str, dict[str, Any]]] = [
     ("tick_interval", {"tick_interval": 0.0}),

@@ -415,15 +415,15 @@ async def test_a_client_says_farewell_elsewhere_than_on_the_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A session is closed first, and the node may not answer."""
-    retire = Pointer.retire
+    free = Pointer.free
     threads: list[int] = []
 
-    def noted(pointer: Pointer, free: Any, timeout: float | None = None) -> bool:
+    def noted(pointer: Pointer, timeout: float | None = None) -> bool:
         threads.append(threading.get_ident())
-        return retire(pointer, free, timeout)
+        return free(pointer, timeout)
 
     async with one_node(tmp_path, KeyValue()) as raft:
-        monkeypatch.setattr(Pointer, "retire", noted)
+        monkeypatch.setattr(Pointer, "free", noted)
         closed = await RaftServiceClient.build(raft.addr, session=True)
         await closed.propose(b"a=1")
         await closed.close()

@@ -28,7 +28,7 @@ async def test_nothing_is_applied_behind_a_request_that_was_lost_on_its_way() ->
     """Ctrl-C or a lack of memory in the event loop may lose a request. A store with an index of its
     own would never be given those entries."""
     store = Store(Clock())
-    applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
+    applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))
     task = asyncio.create_task(applier.run())
     await asyncio.sleep(0)
     applier.put(batch([1, 1]))
@@ -71,12 +71,12 @@ async def test_an_exception_that_is_kept_does_not_keep_its_batch() -> None:
     answered = asyncio.Event()
 
     class Library(Node):
-        def call(self, *_: object) -> None:
+        def _call(self, *_: object) -> None:
             answered.set()
 
     waiters = Waiters(asyncio.get_running_loop())
     waiters.pending[1] = asyncio.get_running_loop().create_future()
-    applier = Applier(Library(), NodeLog(1), inspect_store(Refusing(Clock())), False, waiters)  # type: ignore[arg-type]
+    applier = Applier(Library(), NodeLog(1), inspect_store(Refusing(Clock())), False, waiters)
     task = asyncio.create_task(applier.run())
     await asyncio.sleep(0)
     payload = bytes(1 << 20)
@@ -165,7 +165,7 @@ async def test_what_a_command_raised_is_kept_for_proposers_of_this_node_alone() 
 
     for waits in (False, True):
         waiters = Waiters(asyncio.get_running_loop())
-        applier = Applier(Node(), NodeLog(1), inspect_store(Refusing(Clock())), False, waiters)  # type: ignore[arg-type]
+        applier = Applier(Node(), NodeLog(1), inspect_store(Refusing(Clock())), False, waiters)
         if waits:
             waiters.pending[7] = asyncio.get_running_loop().create_future()
         task = asyncio.create_task(applier.run())

@@ -8,26 +8,20 @@ import itertools
 import operator
 import os
 import sqlite3
-import threading
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from typing import Any, Final
 
-from msgspec import msgpack
-
 from ...._errors import InvalidConfig, Refused
-from ...._ffi.library import ffi
 from ...format import Definition, Parameters, Rows
 from ...syntax import is_write
-from .library import call
+from .library import Callback, call
 
 #: The callables of all connections, by the number that the library knows them by.
 _callables: Final[dict[int, Callable[..., Any]]] = {}
 #: The instances of running aggregates.
 _aggregates: Final[dict[int, Any]] = {}
 _numbers: Final = itertools.count(1)
-#: Keeps each thread's last reply alive while the library reads it.
-_replies: Final = threading.local()
 
 
 class Cursor:
@@ -51,7 +45,7 @@ class UserFunctions(abc.ABC):
 
     def __init__(self, id: int) -> None:
         self._id = id
-        self._callback: Any = ffi.NULL
+        self._callback: Callback | None = None
         self._numbers: list[int] = []
         self._calls = 0
         self._is_pooled = True
@@ -153,18 +147,9 @@ class UserFunctions(abc.ABC):
 
 
 @cache
-def _callback() -> Any:
-    """Created on demand, because it needs executable memory, which some systems deny."""
-    return ffi.callback("raftify_sql_callback", _answer)
-
-
-def _answer(request: Any, size: int, reply: Any) -> None:
-    try:
-        data = msgpack.encode((True, _invoke(*msgpack.decode(ffi.buffer(request, size)))))
-    except BaseException as error:  # nothing can unwind through SQLite
-        data = msgpack.encode((False, f"{type(error).__name__}: {error}".encode(errors="replace").decode()))
-    _replies.last = reply.data = ffi.from_buffer(data)
-    reply.len = len(data)
+def _callback() -> Callback:
+    """Created on demand, so that SQL without functions also works on a system that denies callbacks."""
+    return Callback(_invoke)
 
 
 def _invoke(method: str, number: int, instance: int, arguments: list[Any]) -> object:

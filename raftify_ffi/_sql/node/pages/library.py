@@ -1,7 +1,9 @@
-"""Sends requests to the bundled SQLite, and converts its failures to exceptions."""
+"""The binding of the bundled SQLite: sends it requests, receives its callbacks, and converts its failures to exceptions."""
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Callable
 from typing import Any, Final
 
 from msgspec import msgpack
@@ -51,11 +53,30 @@ _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder().decode
 
 
-def call(*request: object, callback: Any = ffi.NULL) -> Any:
+class Callback:
+    """Lets the library call `handler` during a request. It needs executable memory, which some systems deny."""
+
+    def __init__(self, handler: Callable[..., object]) -> None:
+        self._handler = handler
+        #: Keeps each thread's last reply alive while the library reads it.
+        self._replies = threading.local()
+        self.raw = ffi.callback("raftify_sql_callback", self._answer)
+
+    def _answer(self, request: Any, size: int, reply: Any) -> None:
+        try:
+            data = msgpack.encode((True, self._handler(*msgpack.decode(ffi.buffer(request, size)))))
+        except BaseException as error:  # nothing can unwind through SQLite
+            data = msgpack.encode((False, f"{type(error).__name__}: {error}".encode(errors="replace").decode()))
+        self._replies.last = reply.data = ffi.from_buffer(data)
+        reply.len = len(data)
+
+
+def call(*request: object, callback: Callback | None = None) -> Any:
     """Runs a request without the GIL, and returns its result."""
-    data, reply = _encode(request), ffi.new("raftify_sql_bytes *")
+    data = _encode(request)
+    reply = ffi.new("raftify_sql_bytes *")
     try:
-        failed = lib.raftify_sql_call(data, len(data), callback, reply)
+        failed = lib.raftify_sql_call(data, len(data), ffi.NULL if callback is None else callback.raw, reply)
         result = _decode(ffi.buffer(reply.data, reply.len))
     finally:
         lib.raftify_sql_free(reply)

@@ -1,0 +1,42 @@
+"""The constants of the C header, without their prefix `RAFTIFY_`. Hot loops compare them, so they are plain integers."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from .library import lib
+
+# The kinds of records in a queue.
+EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
+EVENT_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
+EVENT_PREPARE: Final[int] = lib.RAFTIFY_EVENT_PREPARE
+EVENT_SNAPSHOT: Final[int] = lib.RAFTIFY_EVENT_SNAPSHOT
+EVENT_RESTORE: Final[int] = lib.RAFTIFY_EVENT_RESTORE
+EVENT_DIGEST: Final[int] = lib.RAFTIFY_EVENT_DIGEST
+EVENT_QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
+EVENT_QUERY_CANCELLED: Final[int] = lib.RAFTIFY_EVENT_QUERY_CANCELLED
+EVENT_NOTICE: Final[int] = lib.RAFTIFY_EVENT_NOTICE
+EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
+EVENT_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
+
+# The flags of a PREPARE record.
+PREPARE_FULL: Final[int] = lib.RAFTIFY_PREPARE_FULL
+PREPARE_DRAINING: Final[int] = lib.RAFTIFY_PREPARE_DRAINING
+PREPARE_DISK: Final[int] = lib.RAFTIFY_PREPARE_DISK
+PREPARE_INTERRUPTED: Final[int] = lib.RAFTIFY_PREPARE_INTERRUPTED
+
+# The verdicts of the prepare step.
+VERDICT_LOG: Final[int] = lib.RAFTIFY_VERDICT_LOG
+VERDICT_REWRITE: Final[int] = lib.RAFTIFY_VERDICT_REWRITE
+VERDICT_REPLY: Final[int] = lib.RAFTIFY_VERDICT_REPLY
+VERDICT_REJECT: Final[int] = lib.RAFTIFY_VERDICT_REJECT
+VERDICT_FULL: Final[int] = lib.RAFTIFY_VERDICT_FULL
+VERDICT_WAIT: Final[int] = lib.RAFTIFY_VERDICT_WAIT
+VERDICT_FRAGMENT: Final[int] = lib.RAFTIFY_VERDICT_FRAGMENT
+VERDICT_REPLY_IMMEDIATELY: Final[int] = lib.RAFTIFY_VERDICT_REPLY_IMMEDIATELY
+VERDICT_REJECT_IMMEDIATELY: Final[int] = lib.RAFTIFY_VERDICT_REJECT_IMMEDIATELY
+
+# The outcomes of a background task.
+TASK_SUCCEEDED: Final[int] = lib.RAFTIFY_TASK_SUCCEEDED
+TASK_FAILED: Final[int] = lib.RAFTIFY_TASK_FAILED
+TASK_STUCK: Final[int] = lib.RAFTIFY_TASK_STUCK
