@@ -245,7 +245,8 @@ class Applier:
                 "state_size", f"the state quota uses the last known size: {text_of(error)}. Fix state_size"
             )
         else:
-            self._tasks.succeeded("state_size")
+            if self._size_failed:
+                self._tasks.succeeded("state_size")
             self._replies.send_room(self._store.quota.room())
             if self._store.is_durable:
                 self._replies.send_snapshot_overhead(self._store.quota.snapshot_overhead())

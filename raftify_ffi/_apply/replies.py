@@ -59,11 +59,17 @@ class Replies:
     def send_state_size(self, size: int) -> None:
         if size != self._sent_state_size:
             self._sent_state_size = size
-            self._send(self._node.report_state_size, size)
+            try:
+                self._node.report_state_size(size)
+            except RaftError as error:
+                self._log_dropped(error)
 
     def prepared(self, request: int, answer: tuple[bytes, bool]) -> None:
         verdicts, in_transaction = answer
-        self._send(self._node.prepare_done, request, verdicts, in_transaction)
+        try:
+            self._node.prepare_done(request, verdicts, in_transaction)
+        except RaftError as error:
+            self._log_dropped(error)
 
     def wake_waiting(self) -> None:
         """Asks for the commands that are waiting in the prepare step."""
@@ -71,7 +77,10 @@ class Replies:
 
     def applied(self, request: int, outcomes: bytes) -> None:
         """Reports a batch as applied. `outcomes` holds the outcomes that the library asked for."""
-        self._send(self._node.apply_done, request, outcomes)
+        try:
+            self._node.apply_done(request, outcomes)
+        except RaftError as error:
+            self._log_dropped(error)
 
     def result(self, request: int, index: int, result: bytes) -> None:
         """Delivers the result of one command of a batch that is still being applied."""
@@ -91,10 +100,14 @@ class Replies:
         self._send(self._node.restore_done, request)
 
     def _send(self, method: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> bool:
+        """Returns whether the library has taken the reply. The replies to every batch inline this, to save a call."""
         try:
             method(*args, **kwargs)
             return True
         except RaftError as error:
-            # The node is stopping, and its CLOSED record gives the reason.
-            self._log.debug("dropped a reply from the store, because the node is stopping: %s", error)
+            self._log_dropped(error)
             return False
+
+    def _log_dropped(self, error: RaftError) -> None:
+        # The node's CLOSED record gives the reason.
+        self._log.debug("dropped a reply from the store, because the node is stopping: %s", error)

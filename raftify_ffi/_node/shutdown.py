@@ -86,7 +86,8 @@ class Shutdown:
 
         applier.outlives_cancellation = stop_gracefully
         try:
-            await self._host.serve(applier)
+            await self._host.begin_serving(applier)
+            await applier.run()
             if was_cancelled:
                 raise asyncio.CancelledError
         except asyncio.CancelledError:

@@ -124,7 +124,7 @@ class StoreHost:
         return True
 
     def attach(self, native: NativeNode) -> Applier:
-        """Connects the store to the engine's node, which has just opened. Returns the applier for `serve`."""
+        """Connects the store to the engine's node, which has just opened. Returns its applier, which is not running."""
         node = self._node
         self._reports.node_opened()
         status = native.status()
@@ -164,8 +164,8 @@ class StoreHost:
 
     # ---- serving -----------------------------------------------------------------------------------------------------
 
-    async def serve(self, applier: Applier) -> None:
-        """Runs the applier until it is stopped or fails."""
+    async def begin_serving(self, applier: Applier) -> None:
+        """Makes the store ready for its first request. The applier's task awaits this before it runs the applier."""
         node = self._node
         if isinstance(self.store, ByteStore) and not self.store.is_durable and node.directory is not None:
             reset = partial(reset_if_reused, self.store, Path(node.directory), node.ended, node.log)
@@ -173,7 +173,6 @@ class StoreHost:
 
         self._store_is_ready = True
         self._report_serving(applier)
-        await applier.run()
 
     def on_listening(self) -> None:
         """Called when the engine has restored the snapshot and accepts connections."""
