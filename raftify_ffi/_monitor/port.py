@@ -19,10 +19,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._ffi.logs import NodeLog
-from .._telemetry.metrics import CONTENT_TYPE, Page
+from .._telemetry.metrics import CONTENT_TYPE
 from .frame import frame
 from .kit_metrics import READERS, kit_metrics
 from .overview import Overview, read_overview
+from .sql_metrics import sql_metrics
 from .web import BASE_CSS, Handler, Server, listening_on
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ _MAX_REUSE_S: Final = 10.0
 _SHUTDOWN_POLL_S: Final = 0.2
 
 if TYPE_CHECKING:
-    from .._sql.store import SqliteStore
+    pass
 
 
 class _OnLoop(Generic[T]):
@@ -191,20 +192,3 @@ class _Requests(Handler):
             self.answer(404, b"not found; try /, /metrics, /healthz or /readyz\n")
 
     do_HEAD = do_GET
-
-
-# The metrics of an SQL node's queries and write lock. Its sizes are among the shares in the node's status.
-
-
-def sql_metrics(node_id: int, store: SqliteStore) -> str:
-    """May be called from any thread. The result is empty while the database is not open."""
-    node = store._node
-    if node is None or (database := node.opened) is None:
-        return ""
-    page, lock = Page(node_id), database.leader.usage()
-    page.counter("sql_queries_total", "Number of queries that this node has started.", database.queries.started)
-    text = "Time for which finished interactive transactions held the write lock on this node."
-    page.counter("sql_write_lock_seconds_total", text, lock.total_seconds)
-    page.gauge("sql_write_lock_held_seconds", "How long the open transaction has held the lock.", lock.held_seconds)
-    page.gauge("sql_writers_blocked_seconds", "How long it has blocked other writers.", lock.blocked_seconds)
-    return page.text()

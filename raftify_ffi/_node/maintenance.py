@@ -17,11 +17,12 @@ from .._replicated.machine import Machine
 from .._util.cancel_scope import cancel_all
 from .alarm_clock import keep_time
 from .changed_code import CodeWatch
+from .eviction import evict
 from .initial_state import propose_initial_state
 from .leadership import Member
 from .node_caller import NodeCaller
 from .running import RunningNode
-from .size_monitor import evict, monitor_size
+from .size_monitor import monitor_size
 
 #: The delay before a failed snapshot is retried, in seconds.
 _RETRY_DELAY_S: Final = 1.0

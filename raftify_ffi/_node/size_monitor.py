@@ -7,16 +7,9 @@ import time
 from functools import partial
 from typing import Final
 
-from .._calls.caller import Caller
-from .._errors import LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
-from .._ffi.timeouts import DEFAULT
 from .._model.quota import WARNING_FRACTION, quota_warning
-from .._model.task_reports import TaskReports
-from .._replicated.machine import Machine
 from .._replicated.size.estimate import TIME_SHARE, StateSize
-from .alarm_clock import internal_call
-from .leadership import CANNOT_LEAD, Member
 from .running import RunningNode
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.
@@ -31,8 +24,6 @@ _MAX_SAVED_S: Final = 5.0
 _QUOTA_INTERVAL_S: Final = 0.25
 #: The minimum interval between two warnings in the log.
 _WARNING_INTERVAL_S: Final = 300.0
-
-_RETRY_DELAY_S: Final = 0.1
 
 
 async def monitor_size(node: RunningNode, size: StateSize) -> None:
@@ -85,33 +76,3 @@ async def monitor_size(node: RunningNode, size: StateSize) -> None:
 def _read_quota(node: RunningNode, size: StateSize) -> None:
     quota = node.status().quota
     size.set_limit(None if quota is None else quota.limit, quota is not None and quota.enforced)
-
-
-# The leader's commands that evict data before a quota rejects other writes (S28).
-
-
-async def evict(raft: Member, caller: Caller, machine: Machine, tasks: TaskReports) -> None:
-    """Runs until the node has stopped."""
-    eviction = machine.limits.eviction
-    while not raft.is_finished():
-        await eviction.is_needed.wait()
-        try:
-            async with raft.leadership():
-                await _run_round(caller, machine)
-            tasks.succeeded("eviction")
-        except LeadershipLost:
-            eviction.forget_sweeps()
-            continue  # the engine has returned the waiting commands to their nodes
-        except CANNOT_LEAD:
-            return
-        except RaftError as error:
-            NodeLog(raft.node_id).debug("an eviction is delayed: %s", error)
-            tasks.failed("eviction", f"it cannot evict data to stay below a quota: {error}", as_leader=True)
-            await asyncio.sleep(_RETRY_DELAY_S)
-        await asyncio.sleep(0)  # a round may propose nothing, and the engine must learn the new size first
-        eviction.wake()
-
-
-async def _run_round(caller: Caller, machine: Machine) -> None:
-    for path, command, arguments in machine.limits.eviction.next_round():
-        await caller.propose(internal_call(machine, path, command, *arguments), DEFAULT)

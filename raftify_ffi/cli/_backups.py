@@ -17,7 +17,7 @@ import click
 from .._errors import FormatTooNew, InvalidConfig, RaftError
 from .._model.status import SnapshotInfo
 from .._replicated.snapshot.rows import head_of
-from . import _arguments, _cluster, _options, _persisted, _progress, _render, _temporary
+from . import _arguments, _backup_streams, _cluster, _options, _persisted, _progress, _render
 from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
 from ._import import parse_peers
 from ._temporary import temporary_directory
@@ -113,7 +113,7 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
             )
 
     if file == "-":
-        _temporary.write_to_stdout(save)
+        _backup_streams.write_to_stdout(save)
         return
     info = save(file)
     if _render.wants_json(output):
@@ -134,7 +134,7 @@ def _inspect(file: str, output: str | None) -> None:
     The exit code is 0 if it is intact, and 6 if it is damaged. FILE can also be a snapshot in a node's directory. If
     FILE is -, the backup is read from stdin.
     """
-    with _temporary.as_file(file) as path:
+    with _backup_streams.as_file(file) as path:
         found = look(path)
     if found["kind"] != "backup":
         raise InvalidUsage(f"{file}: this is a node's directory, not a backup; check it with: raftify_cli check {file}")
@@ -170,7 +170,7 @@ def _export(file: str, database: str, output: str | None) -> None:
     It needs room for a temporary copy of the database in TMPDIR. If FILE is -, the backup is read from stdin.
     """
     check_new_database(database)
-    with _temporary.as_file(file) as path, temporary_directory() as directory:
+    with _backup_streams.as_file(file) as path, temporary_directory() as directory:
         export_database(path, file, database, directory)
     if _render.wants_json(output):
         _render.print_json({"path": database, "size": os.path.getsize(database)})
@@ -220,7 +220,7 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
     If FILE is -, the backup is read from stdin.
     """
     members = parse_peers(peers)
-    with _temporary.as_file(file) as path:
+    with _backup_streams.as_file(file) as path:
         report = rebuilt(path, into, members, node_id, token)
     if _render.wants_json(output):
         _render.print_json(report)

@@ -74,7 +74,7 @@ def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: 
 
 def _end_transaction(addr: str, name: str, timeout: float, output: str | None) -> None:
     from .._calls.caller import caller_of
-    from .._sql.client.attempts import terminate
+    from .._sql.client.termination import terminate
 
     with _on_database():
         owner = _cluster.change(addr, timeout, lambda client: terminate(caller_of(client), name, timeout))

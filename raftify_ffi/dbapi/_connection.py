@@ -10,7 +10,8 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from .._calls.call_marks import LATEST, ReadScope, scope_began
+from .._calls.call_marks import LATEST
+from .._calls.read_scope import ReadScope, scope_began
 from .._errors import ClusterMismatch, InvalidArgument, InvalidConfig, RaftError, Refused
 from .._ffi.durations import Duration
 from .._sql.client.blocking_sessions import BlockingSession

@@ -24,8 +24,9 @@ from .._common.retry import MAX_BACKOFF_S, with_retries
 from .._common.typed import V, ValueCodec
 from .._common.values import result_of, time_of
 from .calls import WAIT_S, QueueCalls, Request
-from .jobs import Job, StallGuard, is_cancellation, lease_of, printable
+from .jobs import Job, is_cancellation, lease_of, printable
 from .messages import MAX_JOBS_PER_COMMAND, Delivery, Taker
+from .stall_guard import StallGuard
 
 T = TypeVar("T")
 

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import cached_property, partial
 from types import TracebackType
 from typing import Final, Generic
 
-from ..._client.repeat import Repeat, Repeater, Schedule
 from ..._errors import InvalidArgument, QuotaExceeded, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
@@ -27,6 +24,7 @@ from .._common.typed import V, ValueCodec
 from .._common.values import text_of, time_of
 from .calls import QueueCalls, Request
 from .messages import Delivery, Held, Receipt, Taker
+from .stall_guard import StallGuard
 from .state import MAX_FREE_REASON_CHARS, Queues
 
 #: The range of the deadline for reporting the outcome of a job.
@@ -35,9 +33,6 @@ _MAX_REPORT_DEADLINE_S: Final = 60.0
 #: The longest delay before a failed job is retried.
 _MAX_BACKOFF_S: Final = 600
 _MAX_REASON_CHARS: Final = 1000
-
-#: The interval of the native renewals, as a fraction of the lease. It is longer than that of `Renewal`.
-_INTERVAL_FRACTION: Final = 1 / 4
 
 
 class Job(Generic[V]):
@@ -296,32 +291,3 @@ def is_interruption(error: BaseException | None) -> bool:
 def printable(reason: str) -> str:
     """Returns a reason that is short and can be encoded as UTF-8."""
     return reason[:_MAX_REASON_CHARS].encode(errors="backslashreplace").decode()
-
-
-# `StallGuard`: renews a job's lease while Python code cannot run, for example while a C call holds the GIL.
-
-
-class StallGuard:
-    """Each ordinary renewal resets the guard, so the native client sends nothing unless one is overdue."""
-
-    def __init__(self, repeater: Repeater[bool], queue: str, number: int, token: int, lease: float, limit: float):
-        self._repeater, self._arguments = repeater, (queue, number, token, lease)
-        self._lease, self._limit = lease, limit
-        #: When the native renewals were scheduled, and their handle. Other threads read this.
-        self._running: tuple[float, Repeat] | None = None
-
-    def reset(self, left: float) -> None:
-        """Reschedules the native renewals, for a lease that has `left` seconds left."""
-        interval, started = self._lease * _INTERVAL_FRACTION, clock()
-        schedule = Schedule(min(max(left - self._lease / 2, 0.0), interval), interval, self._limit)
-        with suppress(*CLOSED):
-            self._running = started, self._repeater.start(self._arguments, schedule)
-
-    def stop(self) -> None:
-        self._running = None
-
-    def confirmed(self) -> float:
-        """Returns when the last native renewal that the cluster has accepted was sent."""
-        if (running := self._running) is None or (latest := self._repeater.latest(running[1])) is None:
-            return -math.inf
-        return running[0] + latest[0] if latest[1] else -math.inf

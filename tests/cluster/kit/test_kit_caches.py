@@ -12,7 +12,7 @@ from polling import TIMEOUT
 
 from raftify_ffi import QuotaExceeded, Replicated, kit
 from raftify_ffi._apply.applier import Applier
-from raftify_ffi._node import size_monitor
+from raftify_ffi._node import eviction
 from raftify_ffi.kit import Dicts, SharedState
 from raftify_ffi.testing import RaftClusters
 
@@ -91,7 +91,7 @@ async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
 ) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     old, new, is_evicting = cluster.leader, cluster.followers[0], asyncio.Event()
-    run_round = size_monitor._run_round
+    run_round = eviction._run_round
 
     async def stall_on_the_old_leader(caller, machine) -> None:
         if machine.state is old.store:
@@ -99,7 +99,7 @@ async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
             await asyncio.Event().wait()
         await run_round(caller, machine)
 
-    monkeypatch.setattr(size_monitor, "_run_round", stall_on_the_old_leader)
+    monkeypatch.setattr(eviction, "_run_round", stall_on_the_old_leader)
     kits = [kit.on(node.raft).within(TIMEOUT) for node in cluster.nodes]
     await (cache := kits[0].dict("shop:cache")).set_max_size("1GB")
     await cache.update(dict.fromkeys("abcdefghij", VALUE))

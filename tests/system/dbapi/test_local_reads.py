@@ -30,7 +30,8 @@ from processes import CLI, Process, free_ports
 from sqlite_clusters import stores
 
 from raftify_ffi import dbapi, kit
-from raftify_ffi._calls.call_marks import LATEST, LatestCall, ReadScope
+from raftify_ffi._calls.call_marks import LATEST, LatestCall
+from raftify_ffi._calls.read_scope import ReadScope
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.local import node as local_node
 from raftify_ffi._sql.local import queries as local_queries

@@ -22,7 +22,7 @@ from raftify_ffi import Raft, RaftError, Refused
 from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._monitor.frame import frame
 from raftify_ffi._sql.client import attempts
-from raftify_ffi._sql.client.attempts import terminate
+from raftify_ffi._sql.client.termination import terminate
 from raftify_ffi._sql.node import lock_holder
 from raftify_ffi.kit import SqliteStore
 

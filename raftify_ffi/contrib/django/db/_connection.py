@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import math
 import sqlite3
-import threading
-import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
-from django.core import signals
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from .... import ClusterMismatch, dbapi
@@ -21,6 +18,7 @@ from ...._sql.syntax import Kind, Syntax
 from ....dbapi._connection import sqlite_errors
 from ....dbapi._url import parse_url
 from ._migration_lock import MigrationLock
+from ._request_scope import REQUEST
 
 #: Longer than a failover or a restart, and well within the 30 seconds after which gunicorn kills a worker.
 _LEADER_TIMEOUT_S: Final = 15.0
@@ -116,30 +114,3 @@ class Cursor(dbapi.Cursor):
     def executemany(self, sql: str, rows: Iterable[Any], /) -> dbapi.Cursor:
         rows = list(rows)
         return super().executemany(self._converted(sql, rows[0] if rows else ()), rows)
-
-
-# Makes each request a read scope, from `request_started` until its response is closed.
-#
-# The scope belongs to the thread or greenlet, as Django's connections do. Under ASGI, Django sends these signals on the thread
-# that runs the request's queries, but in a task of their own, so a context variable would not reach the view.
-
-
-class _Request(threading.local):
-    #: When the thread's request began, or infinity if it has none.
-    began = math.inf
-
-
-REQUEST: Final = _Request()
-
-
-def _begin(**_: object) -> None:
-    REQUEST.began = time.monotonic()
-
-
-def _end(**_: object) -> None:
-    REQUEST.began = math.inf
-
-
-def install_request_scope() -> None:
-    signals.request_started.connect(_begin)
-    signals.request_finished.connect(_end)

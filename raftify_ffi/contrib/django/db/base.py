@@ -18,13 +18,15 @@ from django.db.backends.sqlite3 import base, features, operations, schema
 from django.utils.asyncio import async_unsafe
 
 from .... import dbapi
-from ...._calls.call_marks import LATEST, ReadScope
+from ...._calls.call_marks import LATEST
+from ...._calls.read_scope import ReadScope
 from ...._sql.client.sessions import Session
 from ...._util.frameworks import version_problem
 from . import _migration_lock
 from ._batches import rows_that_fit
 from ._checks import check_databases
-from ._connection import Connection, Cursor, install_request_scope
+from ._connection import Connection, Cursor
+from ._request_scope import install_request_scope
 from ._settings import checked_url, setting_name, url_of
 from ._test_databases import DatabaseCreation, refuse_real_database_in_tests
 
