@@ -253,10 +253,9 @@ class Archiver:
         await self.retries.run("deleting expired objects", attempt, longest_pause=_RETENTION_INTERVAL_S)
 
 
-# Asks the readers' catalog what can be restored. The archiver reports nothing else.
-
-
 class Checks:
+    """Asks the readers' catalog what can be restored. The archiver reports nothing else."""
+
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
         self._started_at = self._relisted_at = time.monotonic()

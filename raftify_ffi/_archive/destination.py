@@ -46,11 +46,10 @@ class Destination(Protocol):
         """Deletes objects, and ignores those that are gone already."""
 
 
-# Lets a restore wait for a destination that is temporarily unavailable.
-
-
 class Patient:
-    """A `Destination` that retries the reads of another, and resumes downloads and listings where they were cut off."""
+    """Lets a restore wait for a destination that is temporarily unavailable. It retries reads, and resumes
+    downloads and listings where they were cut off.
+    """
 
     def __init__(self, inner: Destination, report: Callable[[str], None]) -> None:
         self.name, self.location = inner.name, inner.location

@@ -286,11 +286,8 @@ def _resolve(resolved: list[Resolved]) -> None:
             future.set_exception(error)
 
 
-# Withdraws the commands of cancelled callers from the library, so that it stops retrying them.
-
-
 class Withdrawals:
-    """The cancelled callers that the library has not been told about yet.
+    """The cancelled callers whose commands the library still retries, because it has not been told about them yet.
 
     They are withdrawn in bulk, because finding their tokens takes a scan of all pending requests.
     Every outbox calls `flush` before it submits commands: a session can only keep a cancelled

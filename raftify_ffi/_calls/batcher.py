@@ -248,15 +248,13 @@ def _is_for_all(error: RaftError) -> bool:
     return error.retryable or (error.committed is not False and not isinstance(error, Refused))
 
 
-# Keeps a cancelled write from overtaking a later one when it is part of a batch.
-#
-# A session never applies a cancelled command after a later one. But a batch (`_calls/batcher.py`) is one command
-# for several callers, and is still retried for the others when one of them is cancelled. So later commands of
-# the same client or node wait until that batch has finished.
-
-
 class AbandonedBatches(dict["asyncio.Task[Any]", Latch[None]]):
-    """The batches in flight that contain a cancelled write, in the order of the cancellations."""
+    """The batches in flight that contain a cancelled write, in the order of the cancellations.
+
+    A session never applies a cancelled command after a later one. But a batch is one command for several callers, and
+    is still retried for the others when one of them is cancelled. So later commands of the same client or node wait
+    until that batch has finished.
+    """
 
     def add(self, batch: asyncio.Task[Any]) -> None:
         if not batch.done() and batch not in self:

@@ -115,11 +115,10 @@ def checked_tls(value: object) -> TlsConfig | None:
     return value
 
 
-# The warning about a node's certificate that has expired, or is about to.
-
-
 def certificate_warning(node_id: int, expires: float, renewal_due: float | None, now: float) -> str:
-    """Returns the warning, or an empty string if there is enough time left. All times are Unix times."""
+    """Returns the warning about a node's certificate that has expired or is about to, or else an empty string. All
+    times are Unix times.
+    """
     if now < (expires - _DEFAULT_WARNING_S if renewal_due is None else renewal_due):
         return ""
     left = expires - now

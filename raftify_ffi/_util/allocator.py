@@ -1,4 +1,8 @@
-"""Makes glibc return freed memory to the system. With another C library, or without ctypes, nothing happens."""
+"""Manages the memory of the process.
+
+It makes glibc return freed memory to the system. With another C library, or without ctypes, that does nothing. It also
+keeps a reserve, so that a restore that runs out of memory fails while the process can still report it.
+"""
 
 from __future__ import annotations
 
@@ -52,9 +56,6 @@ def use_small_threads() -> None:
         import ctypes
 
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
-
-
-# Manages the memory of a restore. One that runs out must fail while the process can still report it.
 
 
 def reserve(size: int = _RESERVE_BYTES) -> mmap.mmap:

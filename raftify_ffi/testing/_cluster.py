@@ -491,9 +491,6 @@ class Cluster(Generic[S]):
                 return first_difference(states)
 
 
-# The value of the pytest fixture `raft_cluster`.
-
-
 class RaftClusters:
     """The value of the `raft_cluster` pytest fixture. It starts clusters, which are closed when the test ends."""
 

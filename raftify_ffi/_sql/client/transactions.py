@@ -373,11 +373,10 @@ class BlockingSqlTransaction:
         self._run("commit()", lambda transaction: transaction.commit(timeout=timeout))
 
 
-# Splits a connection's `executemany` into requests, because `sqlite3` accepts any number of rows.
-
-
 async def execute_in_batches(tx: SessionTransaction, sql: str, rows: Sequence[Parameters], timeout: float) -> Result:
-    """Runs a statement once for each row of parameters. Each request has its own `timeout`."""
+    """Runs a statement once for each row of parameters. `sqlite3` accepts any number of rows, so they are split
+    into requests, each with its own `timeout`.
+    """
     batches = _batches(rows)
     result = await tx.executemany(sql, next(batches), timeout=timeout)
     for batch in batches:

@@ -92,10 +92,9 @@ async def _delete(part: PartProxy, name: str, key: str) -> int:
     return await part.call(Dicts.write, name, {key: None}, {}, {})
 
 
-# `StoredDict`: the calls and codec of one dict, which its handle, transactions and iterators share.
-
-
 class StoredDict(Generic[V]):
+    """The calls and codec of one dict, which its handle, transactions and iterators share."""
+
     def __init__(self, calls: DictCalls, name: str, limit: Timeout, codec: ValueCodec[V]) -> None:
         self._calls, self._name, self._limit = calls, name, limit
         self.part = calls.part.within(limit)

@@ -354,9 +354,6 @@ def _ends(table: GroupedTable) -> Iterator[Step]:
         yield row and (row[0], (decode_text(row[1]), decode_text(row[2]), row[3]), sum(map(len, row[:3])))
 
 
-# Arithmetic on the keys of a dict that hold integers.
-
-
 def incremented(name: str, key: str, item: Item | None, amount: int) -> int:
     """Returns the integer in a key plus `amount`. An absent key counts as 0."""
     before = 0 if item is None else number_in(item.data)

@@ -80,10 +80,8 @@ class BlockingLimiter(BlockingHandle[Limiter]):
         return self._run("reset()", lambda limiter: limiter.reset())
 
 
-# Lists the rate limiters in use. Any number of idle ones may lie between them, so it can take several queries.
-
-
 async def limiters_in_use(part: PartProxy, prefix: str, after: str | None, limit: int) -> list[LimiterInfo]:
+    """Lists the rate limiters in use. Any number of idle ones may lie between them, so it can take several queries."""
     found: list[LimiterInfo] = []
     while len(found) < limit:
         try:
