@@ -114,7 +114,7 @@ class OtherLoop:
         self._asked = None
 
 
-class Errand(Generic[T]):
+class HomeLoopCall(Generic[T]):
     """A coroutine that runs on the home loop on behalf of a task on another event loop."""
 
     def __init__(self, work: Coroutine[Any, Any, T], loop: asyncio.AbstractEventLoop) -> None:
@@ -170,7 +170,7 @@ class OtherLoops:
         self._look = look
         self._loops: dict[asyncio.AbstractEventLoop, OtherLoop] = {}
         #: The coroutines they have submitted to the home loop.
-        self._errands: set[Errand[Any]] = set()
+        self._calls: set[HomeLoopCall[Any]] = set()
         self._over = False
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> OtherLoop | None:
@@ -194,28 +194,28 @@ class OtherLoops:
         `work` must finish within `seconds` and must have no side effects.
         """
         loop = asyncio.get_running_loop()
-        errand = Errand(work, loop)
+        call = HomeLoopCall(work, loop)
         other = self.watch(loop)
-        if not tell(self._home, errand.begin):
-            errand.give_up(self._home)
+        if not tell(self._home, call.begin):
+            call.give_up(self._home)
             raise gone(False)
-        self._errands.add(errand)
+        self._calls.add(call)
         if self._over:
             self.end()
         if other is not None:
-            other.limit(errand.answer, seconds, False)
+            other.limit(call.answer, seconds, False)
         try:
-            return await errand.answer
+            return await call.answer
         finally:
-            self._errands.discard(errand)
-            errand.give_up(self._home)
+            self._calls.discard(call)
+            call.give_up(self._home)
 
     def are_waiting(self) -> bool:
         """Returns whether any call is still waiting for work submitted to the home loop."""
-        return any(not errand.answer.get_loop().is_closed() for errand in list(self._errands))
+        return any(not call.answer.get_loop().is_closed() for call in list(self._calls))
 
     def end(self) -> None:
         """Fails all work submitted to the home loop, which will never run it."""
         self._over = True
-        for errand in list(self._errands):
-            errand.end(gone(None))
+        for call in list(self._calls):
+            call.end(gone(None))

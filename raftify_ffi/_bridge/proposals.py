@@ -37,7 +37,8 @@ if TYPE_CHECKING:
 _MAX_JOINED_BYTES: Final = 4 << 20
 _IS_CANCELLED: Final = methodcaller("cancelled")
 
-#: A queued proposal: (timeout in ms, future, command), or (timeout in ms, batch, commands) for `propose_many`.
+#: A queued proposal: (timeout in ms, future, command), or (timeout in ms, batch, commands) for `propose_many`. It is a
+#: plain tuple, because each proposal creates one.
 Item = tuple[int, "asyncio.Future[bytes] | Batch", "bytes | Sequence[bytes]"]
 #: Commands that are accepted or rejected together: one batch, or the commands of several callers with their futures.
 Part = tuple["Batch | Sequence[asyncio.Future[bytes]]", "Sequence[bytes]"]
@@ -50,18 +51,18 @@ class Outbox:
     """
 
     __slots__ = (
-        "_batches",
         "_create_future",
         "_futures",
+        "_has_batches",
         "_in_session",
+        "_is_sequential",
         "_loop",
         "_measures",
         "_native",
-        "_one_by_one",
         "_timer",
         "_waiters",
         "_waiting",
-        "runs",
+        "threaded_loop",
     )
 
     def __init__(
@@ -79,7 +80,7 @@ class Outbox:
         self._in_session = in_session
         self._loop = loop
         #: The loop, if it exposes the id of its thread, as asyncio's loops do.
-        self.runs: Any = loop if hasattr(loop, "_thread_id") else _Stopped
+        self.threaded_loop: Any = loop if hasattr(loop, "_thread_id") else _Stopped
         self._create_future: Callable[[], asyncio.Future[bytes]] = loop.create_future
         self._waiters = waiters
         #: The futures of this event loop, by token.
@@ -87,15 +88,15 @@ class Outbox:
         #: Queued proposals, in call order. A flush is scheduled whenever this is not empty.
         self._waiting: list[Item] = []
         #: Whether `_waiting` contains any batches.
-        self._batches = False
+        self._has_batches = False
         #: Whether the last iteration had a single call and nothing else pending, which indicates a sequential caller.
-        self._one_by_one = False
+        self._is_sequential = False
 
     def put(self, command: bytes, timeout_ms: int) -> asyncio.Future[bytes]:
         future = self._create_future()
         if not self._waiting:
             waiters = self._waiters
-            if self._one_by_one and not (waiters.pending or waiters.batches or waiters.foreign):
+            if self._is_sequential and not (waiters.pending or waiters.batches or waiters.foreign):
                 if self._timer is not None:
                     self._timer.begin(future)
                 self._submit_one(future, command, timeout_ms)
@@ -108,31 +109,36 @@ class Outbox:
         """Proposes several commands, which are all accepted or all rejected. A rejection fails the batch's future."""
         batch = Batch(len(commands), self._loop.create_future())
         if not self._waiting:
-            if self._one_by_one and not len(self._waiters):
+            if self._is_sequential and not len(self._waiters):
                 if self._timer is not None:
                     self._timer.begin(batch.future)
                 self._submit_part((batch, commands), timeout_ms)
                 return batch
             self._loop.call_soon(self.flush)
         self._waiting.append((timeout_ms, batch, commands))
-        self._batches = True
+        self._has_batches = True
         return batch
 
     def flush(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        batches, self._batches = self._batches, False
+        waiting = self._waiting
+        has_batches = self._has_batches
+        self._waiting = []
+        self._has_batches = False
         if not waiting:
             return
+
         self._waiters.withdrawals.flush()
-        self._one_by_one = len(waiting) == 1 and not len(self._waiters)
+        self._is_sequential = len(waiting) == 1 and not len(self._waiters)
         if self._timer is not None:
-            last = waiting[-1][1]
+            _, last, _ = waiting[-1]
             self._timer.begin(last.future if isinstance(last, Batch) else last)
-        if not batches:
+
+        if not has_batches:
             timeouts, futures, commands = zip(*waiting)
             if timeouts.count(timeouts[0]) == len(timeouts) and not any(map(_IS_CANCELLED, futures)):
                 self._submit_part((futures, commands), timeouts[0])
                 return
+
         # Skip cancelled proposals.
         sent = [item for item in waiting if not item[1].cancelled()]
         for timeout_ms, run in groupby(sent, itemgetter(0)):
@@ -144,11 +150,11 @@ class Outbox:
             commands = list(chain.from_iterable(commands for _, commands in parts))
             tokens = TOKENS.take(len(commands))
             at = tokens.start
-            for waiter, its in parts:
-                self._waiters.expect(waiter, range(at, at + len(its)), self._loop)
-                at += len(its)
+            for waiter, part_commands in parts:
+                self._waiters.expect(waiter, range(at, at + len(part_commands)), self._loop)
+                at += len(part_commands)
             try:
-                if self._submit(tokens, commands, timeout_ms, True):
+                if self._submit(tokens, commands, timeout_ms, can_split=True):
                     return
                 self._waiters.forget(tokens)
             except RaftError:
@@ -169,10 +175,11 @@ class Outbox:
         if not isinstance(waiter, Batch) and len(commands) == 1:
             self._submit_one(waiter[0], commands[0], timeout_ms)
             return
+
         tokens = TOKENS.take(len(commands))
         self._waiters.expect(waiter, tokens, self._loop)
         try:
-            if self._submit(tokens, commands, timeout_ms, not isinstance(waiter, Batch)):
+            if self._submit(tokens, commands, timeout_ms, can_split=not isinstance(waiter, Batch)):
                 return
         except RaftError as error:
             self._waiters.forget(tokens)
@@ -190,7 +197,8 @@ class Outbox:
                 raise
         else:
             self._waiters.forget(tokens)
-            futures, half = cast("Sequence[asyncio.Future[bytes]]", waiter), len(commands) // 2
+            futures = cast("Sequence[asyncio.Future[bytes]]", waiter)
+            half = len(commands) // 2
             self._submit_part((futures[:half], commands[:half]), timeout_ms)
             self._submit_part((futures[half:], commands[half:]), timeout_ms)
 
@@ -211,7 +219,7 @@ class Outbox:
             self._measures.failed(error)
         self._loop.call_soon(_fail, waiter, error)
 
-    def _submit(self, tokens: range, commands: Sequence[bytes], timeout_ms: int, can_split: bool) -> bool:
+    def _submit(self, tokens: range, commands: Sequence[bytes], timeout_ms: int, *, can_split: bool) -> bool:
         """Returns False, and submits nothing, if the commands should be split. A node copies all commands of a call
         into one buffer, which stays in memory as a whole even if the node has room for only one of them.
         """
@@ -248,7 +256,7 @@ class Outbox:
                 pass  # the node or client has stopped, so nothing is retried
 
 
-class DistantOutbox(Outbox):
+class CrossLoopOutbox(Outbox):
     """The outbox of an event loop other than the node's home loop. It monitors its own deadlines."""
 
     __slots__ = ("_default", "_other")
@@ -302,7 +310,7 @@ class Outboxes(dict["asyncio.AbstractEventLoop | None", Outbox]):
         avoid it, this first checks whether the most recently used outbox's loop runs on the current thread.
         """
         outbox = self.last  # other threads may replace it at any time
-        if outbox.runs._thread_id != get_ident():
+        if outbox.threaded_loop._thread_id != get_ident():
             outbox = self.get(asyncio._get_running_loop())
             self.last = _NoOutbox if outbox is None else outbox
         return outbox  # type: ignore[no-any-return]
@@ -313,7 +321,7 @@ class Outboxes(dict["asyncio.AbstractEventLoop | None", Outbox]):
 
 
 class _NoOutbox:
-    runs: Final = _Stopped
+    threaded_loop: Final = _Stopped
 
 
 def outbox_of(
@@ -329,14 +337,15 @@ def outbox_of(
     outbox = outboxes.get(loop)
     if outbox is None:
         # Other threads may be doing this concurrently.
-        for its in list(outboxes):
-            if its is not None and its.is_closed():
-                outboxes.pop(its, None)
-        other, waiters = bridge.watch(loop), bridge.waiters
+        for known_loop in list(outboxes):
+            if known_loop is not None and known_loop.is_closed():
+                outboxes.pop(known_loop, None)
+
+        other = bridge.watch(loop)
         if other is None:
-            outbox = Outbox(loop, waiters, native, in_session, measures)
+            outbox = Outbox(loop, bridge.waiters, native, in_session, measures)
         else:
-            outbox = DistantOutbox(other, waiters, native, in_session, measures, default)
+            outbox = CrossLoopOutbox(other, bridge.waiters, native, in_session, measures, default)
         outboxes[loop] = outbox
     return outbox
 
@@ -352,8 +361,8 @@ async def outcomes_of(batch: Batch, return_exceptions: bool) -> list[Any]:
 def _parts(items: Iterable[Item]) -> list[Part]:
     """Groups the items into parts, preserving order. Consecutive single proposals form one part."""
     parts: list[Part] = []
-    for one, run in groupby(items, lambda item: type(item[1]) is Batch):
-        if one:
+    for is_batch, run in groupby(items, lambda item: type(item[1]) is Batch):
+        if is_batch:
             parts += [(cast("Batch", batch), cast("Sequence[bytes]", commands)) for _, batch, commands in run]
         else:
             _, futures, commands = zip(*run)

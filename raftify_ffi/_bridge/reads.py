@@ -44,7 +44,7 @@ class Readers:
     If a caller reads sequentially, each read is submitted immediately.
     """
 
-    __slots__ = ("_loop", "_node", "_one_by_one", "_waiters", "_waiting")
+    __slots__ = ("_is_sequential", "_loop", "_node", "_waiters", "_waiting")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, waiters: Waiters, node: NativeNode) -> None:
         self._loop = loop
@@ -53,14 +53,14 @@ class Readers:
         #: Queued reads, by timeout. A flush is scheduled whenever this is not empty.
         self._waiting: dict[int, list[asyncio.Future[None]]] = {}
         #: Whether the last iteration had a single read and nothing else pending, which indicates a sequential caller.
-        self._one_by_one = False
+        self._is_sequential = False
 
     def put(self, timeout_ms: int) -> asyncio.Future[None]:
         """Returns a future that resolves once this node has applied everything acknowledged before this call."""
         future: asyncio.Future[None] = self._loop.create_future()
         if self._waiting:
             self._waiting.setdefault(timeout_ms, []).append(future)
-        elif self._one_by_one and not len(self._waiters):
+        elif self._is_sequential and not len(self._waiters):
             self._ask([future], timeout_ms)
         else:
             self._loop.call_soon(self._flush)
@@ -69,7 +69,7 @@ class Readers:
 
     def _flush(self) -> None:
         waiting, self._waiting = self._waiting, {}
-        self._one_by_one = [len(futures) for futures in waiting.values()] == [1] and not len(self._waiters)
+        self._is_sequential = [len(futures) for futures in waiting.values()] == [1] and not len(self._waiters)
         for timeout_ms, futures in waiting.items():
             # Skip cancelled reads.
             left = [future for future in futures if not future.done()]

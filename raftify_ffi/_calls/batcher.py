@@ -30,13 +30,13 @@ _MAX_BATCH_DELAY_S: Final = 0.01
 RETRY_ALONE: Final[Any] = object()
 
 
-class _Call(Generic[Q, A]):
+class _Batch(Generic[Q, A]):
     """A batch of requests, with their callers' futures."""
 
-    __slots__ = ("futures", "is_due", "keys", "questions", "size", "task", "timer", "waiting", "was_sent")
+    __slots__ = ("futures", "is_due", "keys", "requests", "size", "task", "timer", "waiting", "was_sent")
 
     def __init__(self) -> None:
-        self.questions: list[Q] = []
+        self.requests: list[Q] = []
         self.futures: list[asyncio.Future[A]] = []
         self.keys: set[Any] = set()
         self.size = 0
@@ -62,50 +62,48 @@ class Traffic:
         self.loop = asyncio.get_running_loop()
         #: Where batches with a cancelled write are registered. None for reads.
         self.abandoned = abandoned
-        self.questions = 0
+        self.in_flight = 0
         #: The approximate size of the largest recent batch.
-        self._crowd = 0
+        self._recent_batch_size = 0
         #: The batches that are held back, each with the function that sends it.
-        self._waiting: dict[_Call[Any, Any], Callable[[], None]] = {}
+        self._delayed: dict[_Batch[Any, Any], Callable[[], None]] = {}
 
     @property
-    def is_one_by_one(self) -> bool:
+    def is_sequential(self) -> bool:
         """Whether nothing is in flight, and recent requests were sequential."""
-        return not self.questions and self._crowd <= 1
+        return not self.in_flight and self._recent_batch_size <= 1
 
-    def lets_wait(self, call: _Call[Any, Any], send: Callable[[], None]) -> bool:
+    def should_delay(self, batch: _Batch[Any, Any], send: Callable[[], None]) -> bool:
         """Returns whether a batch must be held back. If so, `send` is called when it may be sent."""
-        if self.abandoned is None or len(call.questions) * _IN_FLIGHT_RATIO > self.questions:
+        if self.abandoned is None or len(batch.requests) * _IN_FLIGHT_RATIO > self.in_flight:
             return False
-        if call not in self._waiting:
-            self._waiting[call] = send
-            call.timer = self.loop.call_later(_MAX_BATCH_DELAY_S, send)
+        if batch not in self._delayed:
+            self._delayed[batch] = send
+            batch.timer = self.loop.call_later(_MAX_BATCH_DELAY_S, send)
         return True
 
-    def begins(self, call: _Call[Any, Any]) -> None:
+    def sending(self, batch: _Batch[Any, Any]) -> None:
         """Records that a batch is being sent."""
-        if self._waiting.pop(call, None) is not None and call.timer is not None:
-            call.timer.cancel()
+        if self._delayed.pop(batch, None) is not None and batch.timer is not None:
+            batch.timer.cancel()
 
-    def answered(self, questions: int) -> None:
+    def answered(self, count: int) -> None:
         """Records that this many requests have been answered."""
-        self.questions -= questions
-        self._crowd = max(questions, self._crowd // 2)
-        if self._waiting and not self.loop.is_closed():
+        self.in_flight -= count
+        self._recent_batch_size = max(count, self._recent_batch_size // 2)
+        if self._delayed and not self.loop.is_closed():
             # The callers that got a reply make their next requests in the next iteration of the event loop.
-            self.loop.call_soon(self._let_go, questions)
+            self.loop.call_soon(self._send_delayed, count)
 
-    def _let_go(self, questions: int) -> None:
+    def _send_delayed(self, count: int) -> None:
         """Sends the batches that were waiting for these requests, and any that no longer need to wait."""
-        for call, send in self._waiting.items():
-            if (
-                len(call.questions) * _IN_FLIGHT_RATIO <= questions
-                or len(call.questions) * _IN_FLIGHT_RATIO > self.questions
-            ):
+        for batch, send in self._delayed.items():
+            threshold = len(batch.requests) * _IN_FLIGHT_RATIO
+            if threshold <= count or threshold > self.in_flight:
                 self.loop.call_soon(send)
 
 
-class Together(Generic[Q, A]):
+class Batcher(Generic[Q, A]):
     """Batches the requests for one object, on one event loop.
 
     Requests made in the same iteration of the event loop form a batch. Sequential requests are sent immediately. `ask`
@@ -117,75 +115,86 @@ class Together(Generic[Q, A]):
         self._traffic = traffic
         self.loop = self._traffic.loop
         #: The batch that still accepts requests.
-        self._open: _Call[Q, A] | None = None
+        self._open: _Batch[Q, A] | None = None
         #: The tasks that send batches.
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def ask(self, question: Q, size: int = 0, keys: Collection[Any] = ()) -> A:
+    async def ask(self, request: Q, size: int = 0, keys: Collection[Any] = ()) -> A:
         """Sends a request of `size` bytes, and returns its reply. Requests that share a key go in successive batches,
         never in the same one."""
-        call = self._open
-        if call is None and self._traffic.is_one_by_one:
-            return await self._alone(question)
-        if inside_store():
-            refuse_inside_store("a call")
-        if (
-            call is None
-            or len(call.questions) == _MAX_BATCH_REQUESTS
-            or call.size + size > _MAX_BATCH_BYTES
-            or (keys and not call.keys.isdisjoint(keys))
-        ):
-            if call is not None:
-                self._send(call, at_once=True)
-            call = self._open = _Call()
-        if not call.is_due:
-            call.is_due = True
-            self.loop.call_soon(self._send, call)
-        future: asyncio.Future[A] = self.loop.create_future()
-        call.questions.append(question)
-        call.futures.append(future)
-        if keys:
-            call.keys.update(keys)
-        call.size += size
-        call.waiting += 1
-        try:
-            answer = await future
-        except asyncio.CancelledError:
-            call.waiting -= 1
-            if call.task is not None:
-                if self._traffic.abandoned is not None:
-                    self._traffic.abandoned.add(call.task)
-                if not call.waiting:
-                    call.task.cancel()
-            raise
-        return await self._alone(question) if answer is RETRY_ALONE else answer
+        batch = self._open
+        if batch is not None or not self._traffic.is_sequential:
+            if inside_store():
+                refuse_inside_store("a call")
+            if (
+                batch is None
+                or len(batch.requests) == _MAX_BATCH_REQUESTS
+                or batch.size + size > _MAX_BATCH_BYTES
+                or (keys and not batch.keys.isdisjoint(keys))
+            ):
+                batch = self._open_next_batch()
+            if not batch.is_due:
+                batch.is_due = True
+                self.loop.call_soon(self._send, batch)
 
-    async def _alone(self, question: Q) -> A:
-        self._traffic.questions += 1
+            future: asyncio.Future[A] = self.loop.create_future()
+            batch.requests.append(request)
+            batch.futures.append(future)
+            if keys:
+                batch.keys.update(keys)
+            batch.size += size
+            batch.waiting += 1
+
+            try:
+                answer = await future
+            except asyncio.CancelledError:
+                self._on_caller_cancelled(batch)
+                raise
+            if answer is not RETRY_ALONE:
+                return answer
+
+        # Send the request on its own.
+        self._traffic.in_flight += 1
         try:
-            (answer,) = await self._ask([question])
+            (answer,) = await self._ask([request])
             return answer
         finally:
             self._traffic.answered(1)
 
-    def _send(self, call: _Call[Q, A], at_once: bool = False) -> None:
-        call.is_due = False
-        if call.was_sent or (not at_once and self._traffic.lets_wait(call, partial(self._send, call, True))):
-            return
-        call.was_sent = True
-        self._traffic.begins(call)
-        if self._open is call:
-            self._open = None
-        if call.waiting:
-            call.task = spawn("a batch of calls", self._answer(call), self._tasks)
+    def _open_next_batch(self) -> _Batch[Q, A]:
+        if self._open is not None:
+            self._send(self._open, immediately=True)
+        self._open = _Batch()
+        return self._open
 
-    async def _answer(self, call: _Call[Q, A]) -> None:
-        left = [one for one in zip(call.questions, call.futures) if not one[1].done()]
+    def _on_caller_cancelled(self, batch: _Batch[Q, A]) -> None:
+        batch.waiting -= 1
+        if batch.task is None:
+            return
+        if self._traffic.abandoned is not None:
+            self._traffic.abandoned.add(batch.task)
+        if not batch.waiting:
+            batch.task.cancel()
+
+    def _send(self, batch: _Batch[Q, A], immediately: bool = False) -> None:
+        batch.is_due = False
+        if batch.was_sent or (not immediately and self._traffic.should_delay(batch, partial(self._send, batch, True))):
+            return
+
+        batch.was_sent = True
+        self._traffic.sending(batch)
+        if self._open is batch:
+            self._open = None
+        if batch.waiting:
+            batch.task = spawn("a batch of calls", self._answer(batch), self._tasks)
+
+    async def _answer(self, batch: _Batch[Q, A]) -> None:
+        left = [one for one in zip(batch.requests, batch.futures) if not one[1].done()]
         if not left:
             return
-        self._traffic.questions += len(left)
+        self._traffic.in_flight += len(left)
         try:
-            answers = await self._ask([question for question, _ in left])
+            answers = await self._ask([request for request, _ in left])
         except asyncio.CancelledError:
             for _, future in left:
                 future.cancel()
@@ -194,7 +203,7 @@ class Together(Generic[Q, A]):
             for _, future in left:
                 if future.done():
                     continue
-                if isinstance(error, RaftError) and _is_for_all(error):
+                if isinstance(error, RaftError) and _fails_whole_batch(error):
                     future.set_exception(plain_copy(error))
                 else:
                     future.set_result(RETRY_ALONE)
@@ -221,28 +230,30 @@ class ByName(Generic[K, Q, A]):
         self._ask = ask
         self._abandoned = abandoned
         #: The most recently used name and its batcher.
-        self._last: tuple[K, Together[Q, A]] | None = None
+        self._last: tuple[K, Batcher[Q, A]] | None = None
         #: The batchers by name and event loop. The references are weak, so idle batchers are dropped.
-        self._there: WeakValueDictionary[tuple[K, asyncio.AbstractEventLoop], Together[Q, A]] = WeakValueDictionary()
+        self._batchers: WeakValueDictionary[tuple[K, asyncio.AbstractEventLoop], Batcher[Q, A]] = WeakValueDictionary()
         self._traffic: WeakValueDictionary[asyncio.AbstractEventLoop, Traffic] = (
             WeakValueDictionary() if beside is None else beside._traffic
         )
 
-    def of(self, name: K) -> Together[Q, A]:
-        loop, last = asyncio.get_running_loop(), self._last
+    def of(self, name: K) -> Batcher[Q, A]:
+        loop = asyncio.get_running_loop()
+        last = self._last
         if last is not None and last[0] == name and last[1].loop is loop:
             return last[1]
-        together = self._there.get((name, loop))
-        if together is None:
+
+        batcher = self._batchers.get((name, loop))
+        if batcher is None:
             traffic = self._traffic.get(loop)
             if traffic is None:
                 traffic = self._traffic[loop] = Traffic(self._abandoned)
-            together = self._there[name, loop] = Together(partial(self._ask, name), traffic)
-        self._last = name, together
-        return together
+            batcher = self._batchers[name, loop] = Batcher(partial(self._ask, name), traffic)
+        self._last = name, batcher
+        return batcher
 
 
-def _is_for_all(error: RaftError) -> bool:
+def _fails_whole_batch(error: RaftError) -> bool:
     """Returns whether the error applies to the whole batch: each request would have failed the same way, or may have
     been applied."""
     return error.retryable or (error.committed is not False and not isinstance(error, Refused))
@@ -263,7 +274,9 @@ class AbandonedBatches(dict["asyncio.Task[Any]", Latch[None]]):
 
     async def wait(self, limit: float | None) -> float | None:
         """Waits for the currently abandoned batches, and returns the remaining seconds of `limit`."""
-        own, begun, left = asyncio.current_task(), time.monotonic(), limit
+        own = asyncio.current_task()
+        begun = time.monotonic()
+        left = limit
         for batch, finished in self.copy().items():
             if batch is own:
                 break  # the later ones wait for this one

@@ -78,7 +78,7 @@ class Caller(ABC):
 
     @abstractmethod
     def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
-        """Runs a query, which is linearizable unless `is_stale` is set. With `known`, it waits for a different answer instead."""
+        """Runs a query, which is linearizable unless `is_stale` is set. With `known`, it waits for another answer."""
 
     @abstractmethod
     async def status(self, timeout: Timeout = DEFAULT) -> Status:
@@ -115,17 +115,19 @@ class Caller(ABC):
     ) -> bytes:
         """Replicates a command, and returns its result.
 
-        With `in_session`, the command goes through the session: it is retried until its outcome is known, and is applied at
-        most once. It then also waits for the abandoned batches, unless `after_abandoned` is False. A heartbeat
-        does not count as a call (`call_marks.py`).
+        With `in_session`, the engine retries the command until its outcome is known, and it is applied at most once. It
+        then also waits for the abandoned batches, unless `after_abandoned` is False. A heartbeat does not count as a
+        call (`call_marks.py`).
         """
         if inside_store():
             refuse_inside_store("call()" if in_session else "propose()")
         if self.abandoned and in_session and after_abandoned:
             timeout = await self.abandoned.wait(self.limit(timeout))
+
         if (outbox := self.outbox(in_session)) is None:
             outbox, timeout = await self.open_outbox(in_session, timeout)
         future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+
         try:
             return await future
         except asyncio.CancelledError:
@@ -179,29 +181,32 @@ class Caller(ABC):
                     LATEST.ended()  # a node runs it without a request
                 return result
             route, timeout = await self._first_route(method, path, timeout)
-        begun, left = time.monotonic(), timeout
+
+        begun = time.monotonic()
+        left = timeout
         learned: set[str] = set()
-        full: QuotaExceeded | None = None
+        quota_error: QuotaExceeded | None = None
         while True:
             try:
                 data = route.prefix + route.write(arguments, named) + route.suffix
             except InvalidArgument as error:
                 route = self._route_after_invalid_arguments(route, error, learned)
                 continue
-            if full is not None:
+            if quota_error is not None:
                 data = headroom_prefix(headroom) + data
+
             try:
                 reply = await self.propose(data, left, in_session, is_heartbeat=method.is_heartbeat)
                 return route.result(reply)  # type: ignore[no-any-return]
             except msgspec.DecodeError as error:
                 raise unreadable_result(error) from None
             except QuotaExceeded as error:
-                if not headroom or full is not None:
+                if not headroom or quota_error is not None:
                     raise
-                full = error
+                quota_error = error
             except Refused as refusal:
-                if full is not None and refusal.code == "raftify.wrong_call":
-                    raise full from None
+                if quota_error is not None and refusal.code == "raftify.wrong_call":
+                    raise quota_error from None
                 route = await self._route_after_refusal(route, refusal, self._left(timeout, begun), learned)
                 if route is None:
                     raise

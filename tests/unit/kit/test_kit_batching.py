@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftError, kit
-from raftify_ffi._calls import batcher as _together
-from raftify_ffi._calls.batcher import AbandonedBatches, Together, Traffic
+from raftify_ffi._calls import batcher as batching
+from raftify_ffi._calls.batcher import AbandonedBatches, Batcher, Traffic
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
@@ -79,8 +79,8 @@ async def ended(*tasks: asyncio.Task[Any]) -> list[Any]:
 
 async def test_a_common_call_goes_on_until_its_last_caller_has_given_up() -> None:
     asked = Asked()
-    together = Together(asked, Traffic(AbandonedBatches()))
-    one, two, three, four = [asyncio.create_task(together.ask(name)) for name in "abcd"]
+    batcher = Batcher(asked, Traffic(AbandonedBatches()))
+    one, two, three, four = [asyncio.create_task(batcher.ask(name)) for name in "abcd"]
     await asyncio.sleep(0)
     two.cancel()  # before it was sent
     await asyncio.sleep(0.01)
@@ -97,12 +97,12 @@ async def test_a_common_call_goes_on_until_its_last_caller_has_given_up() -> Non
 
 
 async def test_a_few_questions_wait_for_many_and_go_with_those_that_follow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_together, "_MAX_BATCH_DELAY_S", 1000.0)
+    monkeypatch.setattr(batching, "_MAX_BATCH_DELAY_S", 1000.0)
     asked = Asked()
-    together = Together(asked, Traffic(AbandonedBatches()))
+    batcher = Batcher(asked, Traffic(AbandonedBatches()))
 
     async def twice() -> list[str]:
-        return [await together.ask("many"), await together.ask("again")]
+        return [await batcher.ask("many"), await batcher.ask("again")]
 
     asked.goes_on.set()
     await asyncio.gather(*(twice() for _ in range(20)))
@@ -110,7 +110,7 @@ async def test_a_few_questions_wait_for_many_and_go_with_those_that_follow(monke
     asked.calls.clear()
     many = [asyncio.create_task(twice()) for _ in range(20)]
     await asyncio.sleep(0.01)
-    late = asyncio.create_task(together.ask("late"))
+    late = asyncio.create_task(batcher.ask("late"))
     await asyncio.sleep(0.01)
     assert [len(call) for call in asked.calls] == [20]
     asked.goes_on.set()
@@ -119,12 +119,12 @@ async def test_a_few_questions_wait_for_many_and_go_with_those_that_follow(monke
     assert [len(call) for call in asked.calls] == [20, 21]
     # Nobody waits for long, and reads do not wait at all.
     asked.goes_on.clear()
-    monkeypatch.setattr(_together, "_MAX_BATCH_DELAY_S", 0.0)
+    monkeypatch.setattr(batching, "_MAX_BATCH_DELAY_S", 0.0)
     for traffic in (Traffic(AbandonedBatches()), Traffic(None)):
-        together, before = Together(asked, traffic), len(asked.calls)
-        many = [asyncio.create_task(together.ask("many")) for _ in range(21)]
+        batcher, before = Batcher(asked, traffic), len(asked.calls)
+        many = [asyncio.create_task(batcher.ask("many")) for _ in range(21)]
         await asyncio.sleep(0.01)
-        few = asyncio.create_task(together.ask("few"))
+        few = asyncio.create_task(batcher.ask("few"))
         while len(asked.calls) < before + 3:
             await asyncio.sleep(0.001)
         asked.goes_on.set()
@@ -136,7 +136,7 @@ async def test_an_outcome_that_nobody_knows_is_told_to_all_and_nothing_is_sent_a
     asked = Asked()
     asked.goes_on.set()
     asked.error = RaftError("lost", committed=None)
-    together = Together(asked, Traffic(AbandonedBatches()))
-    errors = await ended(*(asyncio.create_task(together.ask(name)) for name in "abc"))
+    batcher = Batcher(asked, Traffic(AbandonedBatches()))
+    errors = await ended(*(asyncio.create_task(batcher.ask(name)) for name in "abc"))
     assert errors[0] == "A" and [error.committed for error in errors[1:]] == [None, None]
     assert errors[1] is not errors[2] and len(asked.calls) == 2

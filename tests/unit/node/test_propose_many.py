@@ -75,7 +75,7 @@ async def test_the_calls_of_one_turn_keep_their_order_and_none_takes_another_wit
 async def test_calls_that_cannot_be_handed_down_end_and_leave_nothing_behind(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def too_little_memory(*_: object) -> None:
+    def too_little_memory(*_: object, can_split: bool) -> None:
         raise MemoryError
 
     async with one_node(tmp_path, Listing()) as raft:

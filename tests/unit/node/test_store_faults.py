@@ -18,7 +18,7 @@ from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError
 from raftify_ffi._apply.applier import Applier
 from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._bridge.completions import Waiters
-from raftify_ffi._bridge.cross_loop import Errand
+from raftify_ffi._bridge.cross_loop import HomeLoopCall
 from raftify_ffi._bridge.reads import Readers
 from raftify_ffi._ffi.logs import NodeLog
 from raftify_ffi._model.store_requests import ApplyRequest
@@ -201,9 +201,9 @@ async def test_a_wait_that_is_cancelled_ends_however_much_happens_meanwhile(tmp_
 
 async def test_a_call_whose_home_loop_has_ended_is_not_told_that_it_was_cancelled() -> None:
     before = asyncio.all_tasks()
-    errand = Errand(asyncio.sleep(TIMEOUT), asyncio.get_running_loop())
-    errand.begin()
+    call = HomeLoopCall(asyncio.sleep(TIMEOUT), asyncio.get_running_loop())
+    call.begin()
     (running,) = asyncio.all_tasks() - before
     running.cancel()
     with pytest.raises(Closed):
-        await errand.answer
+        await call.answer
