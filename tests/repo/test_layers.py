@@ -1,12 +1,15 @@
 """Each layer of the package imports only from the layers below it."""
 
 import ast
+import inspect
 from importlib.util import resolve_name
 from pathlib import Path
 
 import pytest
 
 import raftify_ffi
+from raftify_ffi._ffi.client import NativeClient
+from raftify_ffi._ffi.node import NativeNode
 
 PACKAGE = Path(raftify_ffi.__file__).parent
 #: From the bottom up. Names in one row may import each other.
@@ -114,6 +117,30 @@ def test_a_layer_of_a_package_imports_only_from_below(package):
         and heights[name] >= heights[layer]
     ]
     assert not_below == []
+
+
+def is_untyped_access(target):
+    """Returns whether an import gives access to cffi's `lib` or `ffi`, from whichever module."""
+    if target[:2] == ["_ffi", "library"]:
+        return target[-1] not in ("is_development_build", "library_path", "version")
+    return target[0] == "_native" or target[-1] in ("lib", "ffi")
+
+
+def test_only_the_binding_uses_lib_and_ffi():
+    users = [
+        file.relative_to(PACKAGE).as_posix()
+        for file in PACKAGE.rglob("*.py")
+        if not file.is_relative_to(PACKAGE / "_ffi") and any(map(is_untyped_access, imports_of(file)))
+    ]
+    assert users == ["_sql/node/pages/library.py"], "add a typed wrapper to raftify_ffi/_ffi, and call that"
+
+
+@pytest.mark.parametrize("wrapper", [NativeNode, NativeClient])
+def test_wrapper_signatures_do_not_use_any(wrapper):
+    """mypy would accept every argument. `binding_types.py` shows that it rejects wrong ones."""
+    methods = [method for name, method in inspect.getmembers(wrapper, callable) if not name.startswith("_")]
+    assert methods
+    assert [method.__name__ for method in methods if "Any" in str(inspect.signature(method))] == []
 
 
 def test_the_statement_engine_has_one_entry_point_and_needs_no_client():
