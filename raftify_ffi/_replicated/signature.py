@@ -14,14 +14,13 @@ import msgspec
 from msgspec import msgpack
 
 from .._errors import InvalidArgument, Refused
-from .._ffi.logs import raft_log
 from .arguments import ArgumentCodec
 from .codec.added_values import AddedValue, find_value
 from .codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
 from .codec.annotations import Kind, kind_at, look
 from .codec.values import Codec, answering
 from .context import RUNNING
-from .table.byte_table import TableBacked
+from .query_check import QueryCheck
 
 _encode: Final = msgpack.Encoder().encode
 _NONE: Final = _encode(None)
@@ -31,11 +30,6 @@ _SUPPORTED_PARAMETER_KINDS: Final = (
     _Parameter.POSITIONAL_OR_KEYWORD,
     _Parameter.KEYWORD_ONLY,
 )
-
-#: The check costs more than most queries, so only the first calls of each are checked.
-_MAX_CHECKED_CALLS: Final = 100
-#: The types of fields that grow and shrink in place.
-_RESIZABLE_TYPES: Final = frozenset((dict, list, set))
 
 
 @dataclasses.dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -324,33 +318,3 @@ def look_at(where: str, annotation: Any) -> Kind:
 def wrong_call(text: str) -> Refused:
     """Returns the refusal of a call that is malformed, or that does not match the class."""
     return Refused(text, code="raftify.wrong_call")
-
-
-# Detects a query that changes the state, which would affect only one node.
-
-
-class QueryCheck:
-    """Checks the first calls of one query."""
-
-    def __init__(self, where: str) -> None:
-        self._where = where
-        self.calls_left = _MAX_CHECKED_CALLS
-
-    def run(self, state: object, query: Callable[[], bytes]) -> bytes:
-        """Runs the query, and logs an error if it has replaced or resized a field."""
-        self.calls_left -= 1
-        before = [(name, one, _size(one)) for name, one in list(vars(state).items())]
-        answer = query()
-        now = vars(state)
-        if changed := [name for name, one, size in before if now.get(name) is not one or _size(one) != size]:
-            self.calls_left = 0
-            raft_log.error(
-                "%s is a query, but it changed %s on this node only, so the nodes have diverged; mark it with @command",
-                self._where, ", ".join(changed),
-            )  # fmt: skip
-        return answer
-
-
-def _size(field: Any) -> int:
-    """Returns the length of a field that is a collection, otherwise 0."""
-    return len(field) if type(field) in _RESIZABLE_TYPES or isinstance(field, TableBacked) else 0

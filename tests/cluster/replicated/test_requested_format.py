@@ -21,7 +21,7 @@ from raftify_ffi._replicated.formats import (
     NEWEST_FORMAT,
     SQL_FORMAT,
 )
-from raftify_ffi._replicated.machine import requested_format
+from raftify_ffi._replicated.requested_format import requested_format
 from raftify_ffi.kit import SharedState
 
 #: Behaviours that are not worth the ability to roll back, so that only some classes get them.
