@@ -55,9 +55,11 @@ _living: set[LoopThread[Any]] = set()
 class ThreadCall(Generic[T]):
     """A call that runs as a task, while another thread waits for it."""
 
-    __slots__ = ("_end", "_error", "_given_up", "_is_over", "_result", "_task")
+    __slots__ = ("_end", "_error", "_given_up", "_is_over", "_limit", "_result", "_task")
 
-    def __init__(self) -> None:
+    def __init__(self, limit: float | None = None) -> None:
+        #: How many seconds the caller waits.
+        self._limit = limit
         #: The lock that the caller waits for. It is held until there is an outcome.
         self._end = held_lock()
         self._is_over = self._given_up = False
@@ -67,15 +69,15 @@ class ThreadCall(Generic[T]):
 
     # ---- on the caller's thread ------------------------------------------------------------------------
 
-    def outcome(self, limit: float | None = None) -> T:
+    def outcome(self) -> T:
         """Waits for the outcome, and returns or raises it. A signal handler, such as the one for Ctrl-C, may raise
         during the wait, and so may gevent for a timeout or a killed greenlet.
         """
-        left = math.inf if limit is None else limit
+        left = math.inf if self._limit is None else self._limit
         while not self._end.acquire(timeout=min(left, _SIGNAL_CHECK_INTERVAL_S)):
             left -= _SIGNAL_CHECK_INTERVAL_S
             if left <= 0:
-                raise RaftTimeout(f"the event loop is blocked, and did not answer within {limit:g} s")
+                raise RaftTimeout(f"the event loop is blocked, and did not answer within {self._limit:g} s")
         error, self._error = self._error, None
         if error is None:
             return self._result
@@ -151,7 +153,7 @@ class LoopThread(Generic[C]):
     def __init__(self, subject: C, name: str = "raftify-client") -> None:
         self.subject = subject
         #: Awaited after `end`.
-        self.close_subject: Callable[[], Awaitable[None]] = subject.close
+        self.close_subject: Callable[[C], Awaitable[None]] = lambda subject: subject.close()
         #: How many seconds process exit waits for the object to close.
         self.exit_timeout = EXIT_TIMEOUT_S
         self._name = name
@@ -174,14 +176,14 @@ class LoopThread(Generic[C]):
         After `limit` seconds, this raises `RaftTimeout` even if the event loop is blocked.
         """
         loop = self._loop or self.started_loop()
-        call: ThreadCall[T] = ThreadCall()
+        call: ThreadCall[T] = ThreadCall(limit)
         try:
             self._calls.add(call)
             if self._program_ends and threading.current_thread().daemon:
                 call.leave_waiting()
             elif not (self._takes_calls and tell(loop, self._begin, loop, call, work)):
                 raise closed(False)
-            return call.outcome(limit)
+            return call.outcome()
         except RaftTimeout as error:
             _explain_blocked_node(error)
             raise
@@ -267,7 +269,7 @@ class LoopThread(Generic[C]):
 
     async def _serve(self) -> None:
         await self._end_was_asked.wait()
-        await self.close_subject()
+        await self.close_subject(self.subject)
         self._takes_calls = False
         # Closing has ended whatever the calls were waiting for, so their tasks need only a few loop iterations.
         if tasks := asyncio.all_tasks() - {asyncio.current_task()}:

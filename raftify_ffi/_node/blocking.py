@@ -150,7 +150,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
         """Stops the node and releases its directory, like `Raft.close`."""
         milliseconds(timeout)  # reject an invalid timeout on the caller's thread
         if (thread := self._threads.existing()) is not None:
-            thread.close_subject = partial(self._raft.close, timeout=timeout)
+            thread.close_subject = lambda _: self._raft.close(timeout=timeout)
         self._threads.close()
 
     def wait(self, *, timeout: Duration | None = None) -> None:
