@@ -188,6 +188,12 @@ class ApplyError(RaftError):
         )
         self.type_name, self.text = (name, text) if known else ("", message)
 
+    def __str__(self) -> str:
+        # The advice cannot be part of the outcome, whose text must be the same in every release.
+        if "return annotation: Encoding objects of type numpy." in self.message:
+            return f"{self.message}; convert it in the command, with .item() or .tolist()"
+        return super().__str__()
+
 
 #: The number of characters of a refusal that are sent, and how many of them code and data may have.
 _MAX_REFUSAL_CHARS: Final = 4000

@@ -97,5 +97,6 @@ async def test_a_query_may_return_them(tmp_path):
 
 async def test_a_command_that_returns_one_has_the_outcome_of_earlier_releases(tmp_path):
     async with one_node(tmp_path, Study()) as raft:
-        with pytest.raises(ApplyError, match=r"was applied, .*: Encoding objects of type numpy.float64 is unsupported"):
+        with pytest.raises(ApplyError, match=r"was applied, .* with \.item\(\)") as caught:
             await raft.call(Study.mean_in_command)
+        assert caught.value.text.endswith("Encoding objects of type numpy.float64 is unsupported")
