@@ -60,7 +60,7 @@ def marked_values(kind: seen.Type) -> dict[Any, int]:
     if not isinstance(kind, seen.Metadata):
         return {}
 
-    marked = dict((kind.extra or {}).get(VALUE_MARKER, {}))
+    marked = dict(pair for key, pair in (kind.extra or {}).items() if str(key).startswith(VALUE_MARKER))
     allowed = kind.type.values if isinstance(kind.type, seen.LiteralType) else ()
     for value, version in marked.items():
         if value not in allowed:

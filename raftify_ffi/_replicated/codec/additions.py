@@ -29,9 +29,10 @@ _read_array: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 _KEY_QUALIFIERS: Final = (".NotRequired", ".Required", ".ReadOnly")
 _RECORD_KINDS: Final = (seen.DataclassType, seen.StructType, seen.NamedTupleType, seen.TypedDictType)
 
-#: The attribute of an enum, and the key in a `Literal`'s metadata, that map its added values to their versions.
+#: The attribute of an enum that maps its added values to their versions.
 ADDED_MEMBERS: Final = "__raftify_since__"
-VALUE_MARKER: Final = "raftify_since"
+#: Begins the key of an added value in a `Literal`'s metadata. Each has its own, because msgspec merges markers by key.
+VALUE_MARKER: Final = "raftify_since:"
 
 E = TypeVar("E", bound=enum.Enum)
 
@@ -89,7 +90,7 @@ class Since:
         """Marks values of a `Literal` as added: `Annotated[Literal["cash", "card"], Since(2).values("card")]`. Until the
         version is active, a call that passes one is refused.
         """
-        return msgspec.Meta(extra={VALUE_MARKER: dict.fromkeys(values, self.version)})
+        return msgspec.Meta(extra={f"{VALUE_MARKER}{value!r}": (value, self.version) for value in values})
 
 
 class Default(msgspec.Struct, frozen=True, array_like=True):

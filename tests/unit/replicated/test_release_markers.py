@@ -110,6 +110,21 @@ async def test_an_added_value_is_refused_as_by_the_old_code_until_it_is_active(
     assert (len(replica.state.kept), len(replica.state.desks)) == (2, 1)
 
 
+@pytest.mark.parametrize("annotation", ["Pay", "Pay | None", "Tagged", "State"])
+def test_several_versions_can_add_values_to_one_type(load: Load, annotation: str) -> None:
+    third = {
+        "version=2": "version=3",
+        '"card"]': '"card", "bill", "gift"]',
+        'values("card")': 'values("card"), Since(3).values("bill"), Since(3).values("gift")',
+        "class State": '@Since(3).members("LOST")\nclass State',
+        '"gone"': '"gone"\n    LOST = "lost"',
+    }
+    edits = [{"TYPE": annotation}, NEW_CHOICES, third]
+    newest = versions_of(load(CHOICES, *edits).Shop)
+    for version in (1, 2):
+        assert newest[version].digest == versions_of(load(CHOICES, *edits[:version]).Shop)[version].digest
+
+
 async def test_an_inactive_value_reaches_no_table_or_snapshot(load: Load) -> None:
     replica = Replica(load(CHOICES, {"TYPE": "State"}).Shop)
     await deploy(replica, new := load(CHOICES, {"TYPE": "State"}, NEW_CHOICES).Shop)
