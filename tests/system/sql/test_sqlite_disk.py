@@ -65,8 +65,8 @@ class Members(LoopCluster):
         def store(node_id: int) -> SqliteStore:
             return SqliteStore(self.disks[node_id] / "data.db", **options)
 
-        super().__init__(store, disks[0], state_quota=PLAN.state_quota)
         self.disks = dict(enumerate(disks, 1))
+        super().__init__(store, disks[0], state_quota=PLAN.state_quota)
 
     def _log_dir(self, node_id: int) -> Path:
         return self.disks[node_id]
