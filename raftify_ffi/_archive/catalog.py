@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from collections.abc import Callable, Iterator
@@ -146,21 +147,31 @@ class Catalog:
             index=first,
         )
 
-    def extent(self, period: Period, known: Extent | None = None, *, trusts_known: bool = False) -> Extent:
+    def extent(
+        self, period: Period, known: Extent | None = None, *, trusts_known: bool = False, through: float = math.inf
+    ) -> Extent:
         """Lists only the chunks after the newest base. So it does not notice older objects that are missing.
 
         With an intact earlier result in `known`, it omits the bases before that result's newest one. With
-        `trusts_known`, it also lists none of that result's chunks again, except for the last.
+        `trusts_known`, it also lists none of that result's chunks again, except for the last. It ignores
+        the objects beyond the index `through`.
         """
         # Bases and marks are written after the log that leads to them, so they must be listed before it.
         bases = self.bases(period, known.bases[-1] if known and known.bases else None)
-        mark = self._last_mark(period, known.last_mark if known else None)
+        bases = [base for base in bases if base.index <= through]
+        known_mark = known.last_mark if known else None
+        mark = self._last_mark(period, known_mark)
+        if mark and mark.index > through:
+            mark = known_mark
+
         last, until_us = (bases[-1].index, bases[-1].time_us) if bases else (period.start, 0)
         reached, count, size = last, 0, 0
         if known and trusts_known and known.bases[-1:] == bases[-1:] and known.last_index > last:
             last, until_us, count, size = known.last_index, known.until_us, known.log_chunks, known.log_bytes
             reached = last - 1
         for chunk in self.chunks(period, reached):
+            if chunk.last > through:
+                break
             if chunk.last > last:
                 last, count, size = chunk.last, count + 1, size + chunk.size
             until_us = max(until_us, chunk.time_us)
@@ -170,6 +181,16 @@ class Catalog:
             last, until_us = max(last, mark.index), max(until_us, mark.time_us)
         is_broken = reached < last or bool(bases and not bases[-1].is_whole)
         return Extent(period, bases, last, until_us, count, size, is_broken, mark)
+
+    def is_unlisted(self, key: str) -> bool:
+        """Returns whether an object can be read, although listings do not show it yet."""
+        if key in dict(self.destination.objects(key.rpartition("/")[0], key[:-1])):
+            return False
+        try:
+            next(self.destination.get(key), None)
+        except FileNotFoundError:
+            return False
+        return True
 
     def read_chunk(self, chunk: Chunk) -> bytes:
         """Returns a chunk in the engine's encoding. Raises `CorruptData` if it is missing or damaged."""

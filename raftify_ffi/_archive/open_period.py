@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import math
-from typing import NamedTuple
+from collections import deque
+from typing import Final, NamedTuple
 
 from .._ffi import chunks
 from .catalog import Extent
+
+_MAX_RECENT_CHUNKS: Final = 1000
 
 
 class Progress(NamedTuple):
@@ -33,6 +36,8 @@ class OpenPeriod:
         #: What the next check must find.
         self.sent = Progress(extent.last_index, -math.inf)
         self.base = extent.bases[-1] if extent.bases else None
+        #: The last index and the key of the latest uploads, which listings may not show yet.
+        self.recent_chunks: deque[tuple[int, str]] = deque(maxlen=_MAX_RECENT_CHUNKS)
         #: The code in this archiver's last base. Another archiver may follow a member with other code.
         self.base_code = self.base.code if self.base else ""
         #: The result of the last check, and the `at` of what it has found to be restorable.

@@ -78,5 +78,7 @@ class Retries:
             return True
         if self.has_uploaded or isinstance(error, DiskFull):  # retention may free space
             return False
+        if isinstance(error, StorageError):
+            return not error.retryable
         is_too_old = "does not support continuous backup" in str(error)
-        return is_too_old or isinstance(error, (StorageError, PermissionDenied, TlsError, InvalidArgument))
+        return is_too_old or isinstance(error, (PermissionDenied, TlsError, InvalidArgument))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -37,10 +38,11 @@ _VARIABLES: Final = {
 _PART_BYTES: Final = 8 << 20
 _MAX_PARTS: Final = 10_000
 _MAX_KEYS_PER_REQUEST: Final = 1000
-#: A download may take any time, as long as data arrives. But obstore also applies this limit to uploading a whole part.
-_READ_TIMEOUT: Final = timedelta(minutes=2)
-#: So objects above `PIECE_BYTES` get a longer one, which is enough at 80 kbit/s.
-_LARGE_UPLOAD_TIMEOUT: Final = timedelta(minutes=30)
+_CONCURRENT_PARTS: Final = 2
+#: How long a request may receive nothing. obstore also applies that to uploading a whole part, so
+#: large uploads get a longer timeout once the link has proved too slow. The last suits 80 kbit/s.
+_TIMEOUTS_S: Final = (120.0, 480.0, 1800.0)
+_NOT_IMPLEMENTED: Final = 501
 _REASONS: Final = (
     r"<Code>([A-Za-z]{1,40})</Code>",
     r"status code: (\d{3}[A-Za-z ]{0,40})",
@@ -62,20 +64,50 @@ class S3:
         allows_http = self._settings.get("aws_endpoint_url_s3", "").lower().startswith("http:")
         self._options = {"timeout": timedelta(days=1), "allow_http": allows_http, **_certificates()}
         self._has_answered = False
-        self._store, self._large_store = self._stores()
+        self._stores = self._open_stores()
+        self._upload_timeout = _TIMEOUTS_S[0]
 
-    def _stores(self, **more: Any) -> list[S3Store]:
-        """Returns a client for most requests, and one for large uploads."""
-        options: list[Any] = [{**self._options, "read_timeout": one} for one in (_READ_TIMEOUT, _LARGE_UPLOAD_TIMEOUT)]
+    @property
+    def _store(self) -> S3Store:
+        return self._stores[_TIMEOUTS_S[0]]
+
+    def _open_stores(self, **more: Any) -> dict[float, S3Store]:
+        """Returns a client for each timeout."""
+        stores = {}
         with self._failing_to("use the settings"):
-            return [S3Store(client_options=one, **self._settings, **more) for one in options]
+            for timeout in _TIMEOUTS_S:
+                options: Any = {**self._options, "read_timeout": timedelta(seconds=timeout)}
+                stores[timeout] = S3Store(client_options=options, **self._settings, **more)
+        return stores
 
     def put(self, key: str, pieces: Iterable[bytes], size: int) -> None:
-        store = self._large_store if size > PIECE_BYTES else self._store
+        if size <= PIECE_BYTES:
+            return self._put(key, pieces, size, _TIMEOUTS_S[0])
+
+        timeout = self._upload_timeout
+        started = time.monotonic()
+        try:
+            self._put(key, pieces, size, timeout)
+        except StorageError:
+            # If small requests fail too, this is an outage and not a slow link.
+            if time.monotonic() - started >= timeout and self._is_reachable():
+                self._upload_timeout = _timeout_above(timeout)
+            raise
+
+        seconds_per_part = (time.monotonic() - started) * _CONCURRENT_PARTS * _PART_BYTES / size
+        self._upload_timeout = min(timeout, _timeout_above(2 * seconds_per_part))
+
+    def _is_reachable(self) -> bool:
+        with suppress(StorageError):
+            self.folders("")
+            return True
+        return False
+
+    def _put(self, key: str, pieces: Iterable[bytes], size: int, timeout: float) -> None:
         with self._failing_to(f"write {key}"):
             data = b"".join(pieces) if size <= _PART_BYTES else iter(pieces)
             try:
-                _upload(store, key, data, size)
+                _upload(self._stores[timeout], key, data, size)
             except BaseError as error:
                 # A bucket that forbids overwriting rejects the retry of an upload whose reply was lost.
                 if 400 <= _status(error) < 500 and self._has(key):
@@ -83,9 +115,9 @@ class S3:
                 if _status(error) != 400 or not isinstance(data, bytes):
                     raise
                 # Object Lock requires a checksum header, which some other stores reject. The first object is a small one.
-                stores = self._stores(checksum_algorithm="SHA256")
-                _upload(stores[size > PIECE_BYTES], key, data, size)
-                self._store, self._large_store = stores
+                stores = self._open_stores(checksum_algorithm="SHA256")
+                _upload(stores[timeout], key, data, size)
+                self._stores = stores
 
     def _has(self, key: str) -> bool:
         with suppress(BaseError, FileNotFoundError):
@@ -125,18 +157,29 @@ class S3:
             yield
         except (BaseError, OSError, ValueError) as error:
             status = _status(error)
+            self._has_answered |= bool(status)
             raise StorageError(
                 f"{self.name}: cannot {action}: {_reason(error)}; check the bucket, the server, and the variables "
                 "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL",
                 path=self.name,
                 # A server that has never answered is more likely to be a wrong setting than an outage.
-                retryable=status in (408, 429, 500, 502, 503, 504) or (not status and self._has_answered),
+                retryable=_is_temporary(status) if status else self._has_answered,
             ) from None
+
+
+def _timeout_above(seconds: float) -> float:
+    return next((timeout for timeout in _TIMEOUTS_S if timeout > seconds), _TIMEOUTS_S[-1])
+
+
+def _is_temporary(status: int) -> bool:
+    return status in (408, 429) or (status >= 500 and status != _NOT_IMPLEMENTED)
 
 
 def _upload(store: S3Store, key: str, data: bytes | Iterator[bytes], size: int) -> None:
     part_bytes = max(_PART_BYTES, size // _MAX_PARTS + 1)
-    obstore.put(store, key, data, use_multipart=size > _PART_BYTES, chunk_size=part_bytes, max_concurrency=2)
+    obstore.put(
+        store, key, data, use_multipart=size > _PART_BYTES, chunk_size=part_bytes, max_concurrency=_CONCURRENT_PARTS
+    )
 
 
 def _settings() -> dict[str, Any]:

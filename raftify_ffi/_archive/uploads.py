@@ -98,7 +98,9 @@ class Uploads:
             if not (items := self._next_items()):
                 self._has_work.clear()
                 continue
-            await self._retries.run("uploading the log", partial(in_thread, partial(self._put, items)))
+            key = await self._retries.run("uploading the log", partial(in_thread, partial(self._put, items)))
+            if (last := items[-1]).data:
+                last.target.recent_chunks.append((last.last, key))
             for item in items:
                 self._queue.popleft()
                 self._queued_bytes -= _ITEM_BYTES + len(item.data)
@@ -119,8 +121,11 @@ class Uploads:
             items.append(item)
         return items
 
-    def _put(self, items: list[_Item]) -> None:
+    def _put(self, items: list[_Item]) -> str:
+        """Stores the items as one object, and returns its key."""
         pieces, last = [item.data for item in items], items[-1]
         size = sum(map(len, pieces))
         stem = last.stem or last.target.period.chunk_stem(items[0].first, last.last, last.time_us, size)
-        self._destination.put(key_of(stem, pieces), pieces, size)
+        key = key_of(stem, pieces)
+        self._destination.put(key, pieces, size)
+        return key

@@ -3,10 +3,13 @@
 import asyncio
 import http.server
 import json
+import math
 import os
 import ssl
 import threading
 import traceback
+from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 from certificates import Authority
@@ -172,3 +175,35 @@ def test_a_write_once_bucket_with_a_private_ca_and_outages(tmp_path, monkeypatch
             assert b"".join(Patient(destination, reports.append).get("x")) == data and len(reports) == 1
         finally:
             server.shutdown()
+
+
+def test_large_uploads_get_a_long_timeout_only_while_the_link_is_slow(monkeypatch):
+    pytest.importorskip("obstore")
+    from raftify_ffi._archive import s3
+
+    settings = {"AWS_ENDPOINT_URL_S3": "http://127.0.0.1:1", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
+    for name, value in settings.items():
+        monkeypatch.setenv(name, value)
+    destination = open_destination("s3://backups")
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(s3, "time", clock)
+
+    def minutes_spent(needed_minutes, is_reachable=True):
+        """Uploads over a simulated link, because the timeouts are too long to wait for."""
+
+        def upload(store, *_):
+            (timeout,) = (timeout for timeout, one in destination._stores.items() if one is store)
+            clock.now = min(timeout, needed_minutes * 60)
+            if clock.now == timeout:
+                raise TimeoutError
+
+        clock.now = 0.0
+        monkeypatch.setattr(s3, "_upload", upload)
+        monkeypatch.setattr(destination, "_is_reachable", lambda: is_reachable)
+        with suppress(StorageError):
+            destination.put("a/x", [], 8 << 20)
+        return clock.now / 60
+
+    assert [minutes_spent(math.inf, is_reachable=False) for _ in range(2)] == [2, 2]
+    assert [minutes_spent(14) for _ in range(4)] == [2, 8, 14, 14]
+    assert [minutes_spent(0.25), minutes_spent(math.inf)] == [0.25, 2]

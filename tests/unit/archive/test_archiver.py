@@ -2,11 +2,15 @@
 
 import asyncio
 import gc
+import math
 import os
+import random
 import shutil
 import urllib.error
 import urllib.request
+from collections import defaultdict
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,9 +24,10 @@ from stores import KeyValue
 
 from raftify_ffi import HistoryLost, RaftServiceClient, StorageError
 from raftify_ffi._archive import archiver as archiver_module
-from raftify_ffi._archive import bases, cluster_log, port, uploads
+from raftify_ffi._archive import bases, checks, cluster_log, port, uploads
 from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.cluster_log import read_log
+from raftify_ffi._archive.directory import Directory
 from raftify_ffi._archive.follower import now_us
 from raftify_ffi._ffi.offline import check
 from raftify_ffi.cli._exit import ExitCode
@@ -275,6 +280,61 @@ async def test_single_runs_continue_one_period_and_delete_nothing(raft_cluster, 
     await write(cluster, "b")
     with pytest.raises(StorageError, match="keeps losing or truncating"):
         await once()
+
+
+class Lagging(Directory):
+    """Omits each new object from a random number of listings, so that objects appear in any order."""
+
+    def __init__(self, path, omissions):
+        super().__init__(path)
+        self._listed = Directory(path)
+        self._omissions = defaultdict(partial(random.Random(0).choice, omissions))
+
+    def objects(self, folder, after=""):
+        for key, size in self._listed.objects(folder, after):
+            self._omissions[key] -= 1
+            if self._omissions[key] < 0:
+                yield key, size
+
+
+async def test_lagging_listings_are_not_taken_for_lost_objects(raft_cluster, destination, catalog, monkeypatch, caplog):
+    monkeypatch.setattr(checks, "_LISTING_POLL_INTERVAL_S", 0.01)
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    written = []
+    async with archiving(cluster.addrs.values(), Lagging(destination.name, [0, 3, 6])) as archiver:
+        await archived(archiver, cluster[1].raft)
+        last_check = archiver.checks.count + 4
+        while archiver.checks.count < last_check:
+            written += await write(cluster, f"{len(written)}-", 1)
+        await archived(archiver, cluster[1].raft)
+        assert (archiver.problem, archiver.bases) == ("", 1)
+    assert commands_in(catalog) == written and "missing or truncated" not in caplog.text
+
+
+async def test_objects_that_are_never_listed_count_as_lost(raft_cluster, destination, monkeypatch):
+    monkeypatch.setattr(checks, "_MAX_LISTING_LAG_S", 0.01)
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    archiver = Archiver(list(cluster.addrs.values()), Lagging(destination.name, [math.inf]), interval=0.02, once=True)
+    with pytest.raises(StorageError, match="keeps losing"):
+        await archiver.run()
+
+
+@pytest.mark.parametrize("operation", ["folders", "put"])
+async def test_single_run_outlasts_an_outage_at_its_start(raft_cluster, destination, catalog, monkeypatch, operation):
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    working = getattr(destination, operation)
+    outage = [StorageError("SlowDown", retryable=True) for _ in range(3)]
+    expirations = []
+
+    def recovering(*arguments):
+        if outage:
+            raise outage.pop()
+        return working(*arguments)
+
+    monkeypatch.setattr(destination, operation, recovering)
+    monkeypatch.setattr(archiver_module, "expire", lambda *arguments: expirations.append(arguments))
+    await Archiver(list(cluster.addrs.values()), destination, interval=0.02, keep=3600, once=True).run()
+    assert catalog.bases(catalog.periods()[0]) and expirations
 
 
 async def test_writes_within_the_upload_interval_share_an_object(raft_cluster, destination, catalog):
