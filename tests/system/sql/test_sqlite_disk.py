@@ -96,6 +96,24 @@ def test_the_size_of_a_disk_does_not_depend_on_its_files(disks: list[Path], fill
     assert disk_size(path) == PLAN.total
 
 
+async def test_a_snapshot_needs_no_room_after_entries_that_change_no_page(
+    disks: list[Path], tmp_path: Path, filler: Filler
+) -> None:
+    async with opened(disks[0] / "data.db") as db, opened(tmp_path / "restored.db") as restored:
+        await db.run(CREATE, insert(MIB // 4))
+        filler.keep_full(disks[0])
+        db.index += 1  # such as the end of a client's session
+        await restored.methods.restore_chunks(await copied(db))
+        assert db.methods.opened.applied_index < db.index
+
+        filler.release(disks[0])
+        restored.index = db.index
+        await restored.restart()
+        await db.run(REWRITE)
+        await restored.replay(db.log[-1])
+        assert await restored.ask("SELECT * FROM t") == await db.ask("SELECT * FROM t")
+
+
 # ---- the write-ahead log -----------------------------------------------------------------------------------------------
 
 

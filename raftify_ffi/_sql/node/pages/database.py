@@ -152,7 +152,9 @@ class PageDatabase(OpenDatabase):
         try:
             self.file.database.reached(index)
         except DiskFull:
-            raise  # it had no effect, and only the snapshot fails
+            # A backup must work on a full disk. An older stamp is safe, because no page has changed
+            # since. At worst, the next start restores a snapshot that it would not have needed.
+            return
         except Exception as error:  # a node survives a failed snapshot, but the file is unusable after a failed write
             self._on_damage(error)
             raise
