@@ -1,7 +1,7 @@
 """The flags that clients pass to nodes as special SQL text, because the first messages had no field for them.
 
 Older peers and old log entries depend on the exact text, so never change one. Do not add any: a new option belongs in
-a field of a message (`format.py`). `sqlite/src/sql/flags.rs` recognises the same flags.
+a field of a message (`format.py`). `sqlite/src/sql/command.rs` recognises the same flags.
 """
 
 from typing import Final

@@ -69,6 +69,8 @@ TOKEN_PREFIX: Final = b"\xc1K"
 TOKEN_BYTES: Final = 8
 #: The longest interval at which the client of an open transaction tells the leader that it is alive, in any release.
 MAX_HEARTBEAT_INTERVAL_S: Final = 1.0
+#: On a slow link, a statement or a result of this size can hold up the heartbeats behind it.
+LARGE_MESSAGE_BYTES: Final = 32 << 10
 
 #: The library's own table, which holds the applied index in a database that replicates statements.
 OWN_TABLE: Final = "_raftify"

@@ -31,11 +31,12 @@ from ..._ffi.timeouts import DEFAULT, remaining
 from ..._model.background import CLOSED, spawn
 from ..._util.cancel_scope import Interrupter, cancel_all, shielded, within_seconds
 from ..commands import write_query
-from ..errors import ROLLED_BACK, mark_retryable, sql_error, was_lost
+from ..errors import Rollback, mark_retryable, rollback_message, rollback_reason, sql_error, was_lost
 from ..format import (
     BATCH_BYTES,
     CANCEL_PREFIX,
     ID_BYTES,
+    LARGE_MESSAGE_BYTES,
     NO_RESULTS,
     Action,
     BatchHeader,
@@ -126,7 +127,7 @@ def _as_rolled_back(error: RaftError) -> RaftError:
     outcome = plain_copy(error)
     outcome.committed = False
     if error.committed is None:
-        outcome.args = (f"{ROLLED_BACK} the leader did not reply before the deadline; run it again from the start",)
+        outcome.args = (rollback_message(Rollback.NO_REPLY),)
         outcome.retryable = True
     return outcome
 
@@ -199,11 +200,16 @@ class Attempt:
         """Sends a statement or the commit, and returns the last batch of its result. If `on_batch` raises, the attempt
         is rolled back, because the statement may have written."""
         started, left, header = time.monotonic(), limit, RequestHeader(BATCH_BYTES)
+        is_first = self._requests == 1
         self._requests += 1
         try:
             if action in _LOGGED_ACTIONS:
                 return await self._log(action, command, limit)
             with self._interrupter:
+                if is_first and len(command) >= LARGE_MESSAGE_BYTES:
+                    # The leader may expect a prompt sign of life, which must not queue behind the upload.
+                    await self._repeat(write_request(self._id, 0, Action.HEARTBEAT), left)
+                    left = remaining(limit, started)
                 self._is_running = True
                 while True:
                     request = write_request(self._id, self._requests, action, command, None, self._token, header)
@@ -348,7 +354,7 @@ class Attempt:
             self._interrupter.interrupt(error)  # a statement would wait for an unresponsive leader until its deadline
             if self._on_lost is not None:
                 self._on_lost()
-        elif str(error).startswith(ROLLED_BACK):
+        elif rollback_reason(error) is not None:
             self._interrupter.error = self._interrupter.error or error
 
     async def _send_rollback(self, is_running: bool, limit: float | None = None) -> None:

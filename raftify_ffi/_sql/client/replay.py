@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Raw, msgpack
 
 from ..._errors import Refused
-from ..errors import ROLLED_BACK, failed_statement, may_replay, sql_error, was_lost
+from ..errors import Rollback, failed_statement, may_replay, rollback_message, rollback_reason, sql_error, was_lost
 from ..format import Action, Begin, Counters
 from .attempts import Attempt
 
@@ -42,7 +42,8 @@ def digest_of_error(error: Refused) -> bytes:
 
 def not_replayed(loss: Refused, reason: str) -> Refused:
     """Returns the error for a transaction that `loss` has rolled back, and that cannot continue."""
-    cause = f"{ROLLED_BACK} the leader changed" if was_lost(loss) else str(loss).partition(";")[0]
+    message = rollback_message(Rollback.LEADER_CHANGED) if was_lost(loss) else str(loss)
+    cause = message.partition(";")[0]
     advice = f"run it again from the start (it could not be replayed, because {reason})"
     return sql_error(f"{cause}; {advice}", retryable=True)
 
@@ -98,7 +99,7 @@ class Journal:
             except Refused as error:
                 if may_replay(error):
                     return False
-                if str(error).startswith(ROLLED_BACK):  # an operator has ended it
+                if rollback_reason(error) is not None:  # an operator has ended it
                     raise
                 outcome, cause = digest_of_error(error), error
             if outcome != digest or not attempt.is_open:

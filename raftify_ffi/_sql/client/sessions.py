@@ -25,7 +25,7 @@ from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import Interrupter
 from ..commands import write_command, write_query, write_session_query, write_statement
 from ..controls import Savepoints
-from ..errors import NO_QUERY, failed_statement, mark_retryable, may_replay, sql_error
+from ..errors import failed_statement, is_unknown_query, mark_retryable, may_replay, sql_error
 from ..format import (
     ID_BYTES,
     Action,
@@ -337,7 +337,7 @@ class Session:
             await cancel_sql(self._caller, id)
             raise
         except Refused as error:
-            if not str(error).startswith(NO_QUERY):
+            if not is_unknown_query(error):
                 error.committed = False
                 mark_retryable(error)
                 raise

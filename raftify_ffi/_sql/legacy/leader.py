@@ -20,11 +20,11 @@ from ..._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
 from ..commands import read_command, write_command
 from ..controls import check_command, check_in_transaction, frees_space
-from ..errors import refusal_of, stale_snapshot
+from ..errors import Rollback, refusal_of, stale_snapshot
 from ..format import NO_RESULTS, Action, Begin, Call, Entry, Request, write_entry
+from ..node.leader import BATCH_TIME_LIMIT_S, Leader
 from ..node.limits import LimitExceeded, WriteLimits
 from ..node.lock_holder import OpenTransaction
-from ..node.write_lock import BATCH_TIME_LIMIT_S, WriteLock
 from ..syntax import Kind, classify, is_leader_only
 from .budget import Budget, stopping_functions
 from .file import is_local_damage, says_damaged, used_bytes
@@ -48,7 +48,7 @@ class StatementTransaction(OpenTransaction):
     budget: Budget | None = None
 
 
-class StatementLeader(WriteLock[StatementTransaction]):
+class StatementLeader(Leader[StatementTransaction]):
     """Gives verdicts on proposed commands."""
 
     def __init__(self, writer: Writer, limits: WriteLimits, host: Host) -> None:
@@ -249,7 +249,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
             check_in_transaction(command, tx.options.foreign_keys)
             if any(classify(sql).kind is not Kind.READ for sql, *_ in command):
                 if batch.full and not frees_space(command):
-                    self._abort("the database has reached its quota")
+                    self._abort(Rollback.QUOTA)
                     return FULL
                 call = self._add_call(tx, request.command, batch.time)
             tx.budget = Budget(self._limits, self._wal, proposal.deadline, tx.budget)
@@ -261,7 +261,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
                 if statements.defers or statements.changed_schema:
                     writer.check_commit()
             if not tx.calls:
-                self._abort("it changed nothing")
+                self._abort(Rollback.UNCHANGED)
                 return Reply(NO_RESULTS)
             entry = self._entry(statements, tx.calls)
             entry.foreign_keys, entry.last_row_id = tx.options.foreign_keys, tx.options.last_row_id
@@ -273,11 +273,11 @@ class StatementLeader(WriteLock[StatementTransaction]):
             # A write with too many rows in its `RETURNING` clause has already made its changes.
             is_fatal |= call is not None and isinstance(error, Refused) and error.code == "sqlite3.DataError"
             if is_fatal or is_node_fault(error) or not writer.file.db.in_transaction:
-                self._abort("a statement failed")
+                self._abort(Rollback.STATEMENT_FAILED)
             elif call is not None:
                 call.fails = True  # it may have left changes, as with `OR FAIL`, so followers repeat it
             return self._rejection(statements, error, self._open is not None)
-        self._end("its commit did not reach the log")
+        self._end(Rollback.COMMIT_NOT_LOGGED)
         return self._accept(entry, NO_RESULTS)
 
     def _add_call(self, tx: StatementTransaction, command: bytes, now: float) -> Call:

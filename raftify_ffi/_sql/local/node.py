@@ -22,7 +22,7 @@ from ..._model.url import ClusterUrl
 from ..._util.cancel_scope import cancel_all
 from ..._util.threads import in_thread, tell
 from ..commands import BARRIER_QUERY
-from ..errors import NO_QUERY, sql_error
+from ..errors import is_unknown_query, sql_error
 from ..format import BarrierReply, FileDescription, read_barrier_reply
 from ..node.pages.barriers import host_id
 from .readers import ReaderPool
@@ -135,7 +135,7 @@ class LocalNode:
         except Refused as error:
             if error.code == "raftify.wrong_call":
                 raise self._wrong_setup("it has no SQL database; name a member of this cluster") from None
-            if not str(error).startswith(NO_QUERY):
+            if not is_unknown_query(error):
                 raise
             reply = None
         if reply is None:

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 
 from ..._model.digests import StateDigest
 from ..._model.store_interface import Apply, Batch
+from .leader import Leader
 from .limits import WriteLimits
 from .queries import Queries
 from .watches import Watches
-from .write_lock import WriteLock
 
 
 class StoreSettings(NamedTuple):
@@ -31,7 +31,7 @@ class StoreSettings(NamedTuple):
 class OpenDatabase(ABC):
     """The database of a running node. Its methods are those of `Store`."""
 
-    leader: WriteLock[Any]
+    leader: Leader[Any]
 
     def __init__(self, queries: Queries, watches: Watches) -> None:
         self.queries = watches.queries = queries

@@ -13,6 +13,7 @@ from sqlite_clusters import Send, connect, intercept, session_of
 from raftify_ffi import RaftConfig, RaftTimeout, Refused
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.format import Action, Request
+from raftify_ffi._sql.node import leader as sql_leader
 from raftify_ffi._sql.node import write_lock
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.kit import SqliteStore
@@ -25,7 +26,7 @@ SCHEMA = "CREATE TABLE t (id INTEGER PRIMARY KEY, v); CREATE TABLE child (id REF
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", NEVER_S)
-    for module in (write_lock, page_leader):
+    for module in (sql_leader, page_leader):
         monkeypatch.setattr(module, "BATCH_TIME_LIMIT_S", NEVER_S)
 
 
@@ -73,7 +74,7 @@ async def test_a_statement_is_not_run_on_another_copy_of_its_begin(tmp_path: Pat
         assert await session.execute("UPDATE t SET v = v + 1 RETURNING v", begins=True) == [(1,)]
         await leader.discard()
         await SqliteStore.on(raft).execute("UPDATE t SET v = 10")
-        leader._ended.clear()
+        leader._lock._ended.clear()
         await begins[0]()
         with pytest.raises(Refused, match="different result"):
             await session.commit()
@@ -128,7 +129,7 @@ async def test_a_second_new_leader_also_reserves_the_lock_for_the_replay(raft_cl
         for node in (second, first):
             await asyncio.sleep(0.3)  # the leader's heartbeats carry the hint
             await node.raft.transfer_leader(node.id, timeout=TIMEOUT)
-            await until(lambda node=node: node.store._node.opened.leader._reserved_until or waiting.done())
+            await until(lambda node=node: node.store._node.opened.leader._lock.reserved_until or waiting.done())
     assert (await waiting).lastrowid == 3
 
 

@@ -23,7 +23,7 @@ from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._monitor.frame import frame
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.client.termination import terminate
-from raftify_ffi._sql.node import lock_holder
+from raftify_ffi._sql.node import lock_monitor
 from raftify_ffi.kit import SqliteStore
 
 NEVER_S = 3600.0
@@ -32,8 +32,8 @@ PROCESS = f"process {os.getpid()} on {socket.gethostname()}"
 
 @pytest.fixture
 async def raft(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Raft]:
-    monkeypatch.setattr(lock_holder, "_NOTICE_INTERVAL_S", 0.01)
-    monkeypatch.setattr(lock_holder, "_NOTICE_AFTER_S", 0.0)
+    monkeypatch.setattr(lock_monitor, "_NOTICE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(lock_monitor, "_NOTICE_AFTER_S", 0.0)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
         await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT)
         yield raft
@@ -103,7 +103,7 @@ async def test_an_ended_transaction_is_not_replayed_once_the_leader_has_forgotte
     if has_heard:
         await until(lambda: tx._attempt._interrupter.error)
         leader._monitor._terminated.clear()  # as on a new leader
-    leader._ended.clear()  # as after many other transactions
+    leader._lock._ended.clear()  # as after many other transactions
     with pytest.raises(Refused, match="an operator ended it"):
         await tx.commit()
     assert await db.query("SELECT v FROM t", timeout=TIMEOUT) == []

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,6 +24,7 @@ from raftify_ffi._sql.commands import with_single_caller_flag, write_statement
 from raftify_ffi._sql.errors import NOT_PREPARED
 from raftify_ffi._sql.format import Action, read_answers, write_request
 from raftify_ffi._sql.legacy.leader import StatementLeader
+from raftify_ffi._sql.node import leader as sql_leader
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -191,6 +194,19 @@ async def test_heartbeats_keep_the_lock_of_a_transaction(db: Alone) -> None:
     tx.heartbeat_deadline = 0
     assert type((await db.propose(write))[0]) is bytes
     assert "no heartbeat" in str((await db.propose(write_request(b"id", 2, Action.COMMIT)))[0])
+
+
+@pytest.mark.parametrize("stall_s", [4, 60], ids=["heartbeat timeout", "idle timeout"])
+async def test_a_stalled_leader_waits_for_the_holders_queued_requests(
+    db: Alone, monkeypatch: pytest.MonkeyPatch, stall_s: int
+) -> None:
+    await db.propose(BEGIN)
+    monkeypatch.setattr(sql_leader, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + stall_s))
+    write = write_statement("CREATE TABLE t (v)", ())
+    assert await db.prepare(write) == [WAIT]
+
+    await db.propose(write_request(b"id", 2, Action.RUN, write), write_request(b"id", 3, Action.COMMIT))
+    assert await db.ask("SELECT * FROM t") == []
 
 
 async def test_a_repeated_commit_reports_the_outcome_of_the_first(

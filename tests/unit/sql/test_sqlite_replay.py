@@ -20,8 +20,9 @@ from raftify_ffi import Closed, LeadershipLost, RaftError, RaftServiceClient, Ra
 from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._sql.client import attempts, replay
 from raftify_ffi._sql.client.transactions import abort
-from raftify_ffi._sql.format import Action, Request, write_request
-from raftify_ffi._sql.node import write_lock
+from raftify_ffi._sql.errors import Rollback
+from raftify_ffi._sql.format import LARGE_MESSAGE_BYTES, Action, Request, write_request
+from raftify_ffi._sql.node import leader
 from raftify_ffi._util.cancel_scope import cancel_all
 from raftify_ffi.kit import SqliteStore
 
@@ -38,7 +39,7 @@ class Site:
         for sql in writes:
             await self.other.execute(sql, timeout=TIMEOUT)
 
-    async def interrupt(self, reason: str = "the leader changed") -> None:
+    async def interrupt(self, reason: Rollback = Rollback.LEADER_CHANGED) -> None:
         """Ends the open transaction on the thread that serves its heartbeats."""
         await self.leader._file.workers.write(partial(self.leader._abort, reason))
 
@@ -192,7 +193,7 @@ async def test_delayed_copies_cannot_continue_a_transaction_on_other_data(site: 
     tx = await site.db.begin()
     assert await tx.query("SELECT v FROM t") == [(0,)]
     await site.lose("UPDATE t SET v = 10")
-    site.leader._ended.clear()
+    site.leader._lock._ended.clear()
     for _, send in delayed.values():
         with contextlib.suppress(Refused):
             await send()
@@ -295,7 +296,7 @@ async def test_cancelling_a_waiting_transaction_does_not_hold_back_the_open_one(
 async def test_an_implicit_begin_carries_a_quick_first_statement(
     site: Site, monkeypatch: pytest.MonkeyPatch, time_limit: float
 ) -> None:
-    monkeypatch.setattr(write_lock, "BATCH_TIME_LIMIT_S", time_limit)
+    monkeypatch.setattr(leader, "BATCH_TIME_LIMIT_S", time_limit)
     session, sent = session_of(site.client), []
 
     async def network(request: Request, send: Send) -> bytes:
@@ -311,6 +312,21 @@ async def test_an_implicit_begin_carries_a_quick_first_statement(
         await session.execute("INSERT OR FAIL INTO t VALUES (NULL, 7), (1, 7)", begins=True)
     await session.commit()
     assert await site.db.query("SELECT * FROM t") == [(1, 0), (2, 0), (3, 7)]
+
+
+async def test_a_heartbeat_precedes_a_large_first_statement_and_its_replay(site: Site) -> None:
+    sent = []
+
+    async def network(request: Request, send: Send) -> bytes:
+        sent.append(request.action.name)
+        return await send()
+
+    intercept(site.client, network)
+    async with site.db.begin() as tx:
+        for _ in range(2):
+            await tx.execute("UPDATE t SET v = ?", [bytes(LARGE_MESSAGE_BYTES)])
+        await site.lose()
+    assert sent == ["BEGIN", "HEARTBEAT", "RUN", "RUN", "COMMIT"] * 2
 
 
 # ---- replays between calls -------------------------------------------------------------------------------------------
@@ -357,7 +373,7 @@ async def test_a_replay_between_calls_ends_with_its_transaction(
             await tx.commit(timeout=0.01)
         assert late.value.retryable and late.value.committed is False
     elif how == "operator":
-        await site.interrupt("an operator has ended it")
+        await site.interrupt(Rollback.TERMINATED)
         proceed.set()
         with pytest.raises(Refused, match="because an operator") as ended:
             await tx.commit()
@@ -397,9 +413,9 @@ async def test_a_transaction_that_an_operator_has_ended_is_not_replayed_on_the_n
 ) -> None:
     monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.005)
     tx = await site.db.begin()
-    await site.interrupt("an operator has ended it")
+    await site.interrupt(Rollback.TERMINATED)
     await until(lambda: tx._attempt._interrupter.error)
-    site.leader._ended.clear()
+    site.leader._lock._ended.clear()
     with pytest.raises(Refused, match="because an operator"):
         await tx.commit()
 

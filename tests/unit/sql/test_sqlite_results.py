@@ -27,7 +27,7 @@ from raftify_ffi._sql.client import attempts, results
 from raftify_ffi._sql.client import queries as client_queries
 from raftify_ffi._sql.errors import CURSOR_LOST
 from raftify_ffi._sql.format import Fetch, Request, RequestHeader, split_batch, write_fetch
-from raftify_ffi._sql.node import queries, write_lock
+from raftify_ffi._sql.node import leader, queries
 from raftify_ffi.kit import Rows, SqliteStore
 
 NEVER_S = 3600.0
@@ -281,7 +281,7 @@ async def test_a_transaction_is_not_idle_while_it_reads_a_large_result(
 ) -> None:
     monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.01)
     clock = SimpleNamespace(now=time.monotonic(), monotonic=lambda: clock.now)
-    monkeypatch.setattr(write_lock, "time", clock)
+    monkeypatch.setattr(leader, "time", clock)
     session = session_of(site.client)
     await session.execute("BEGIN IMMEDIATE")
     rows, tx = iter(await session.execute_spooled("SELECT * FROM t")), site.leader._open
@@ -289,7 +289,7 @@ async def test_a_transaction_is_not_idle_while_it_reads_a_large_result(
         clock.now += NEVER_S * 0.3
         assert next(rows) == row
         await until(lambda: tx.idle_deadline == clock.now + NEVER_S)
-    clock.now += NEVER_S
+    clock.monotonic = lambda: time.monotonic() + 3 * NEVER_S
     await site.other.execute("DELETE FROM t", timeout=None)
     with pytest.raises(Refused, match="idle_timeout"):
         await session.commit()

@@ -21,7 +21,7 @@ from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._monitor.frame import frame
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.format import Action, Begin, write_request
-from raftify_ffi._sql.node import lock_holder, write_lock
+from raftify_ffi._sql.node import lock_monitor, write_lock
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.cli import _status
 from raftify_ffi.kit import SqliteStore
@@ -152,7 +152,7 @@ async def test_a_waiting_writer_takes_the_lock_of_an_idle_transaction_whose_next
 async def test_a_transaction_that_holds_the_lock_for_long_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(lock_holder, "_NOTICE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(lock_monitor, "_NOTICE_INTERVAL_S", 0.01)
     caplog.set_level(logging.INFO, "raftify")
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
     async with one_node(tmp_path, store) as raft:
@@ -185,9 +185,9 @@ async def test_the_waiters_of_a_lost_host_do_not_each_get_the_lock(tmp_path, mon
         await begin(b"holder")
         dead = [begin(b"%d" % number, f"process {number % 2} on lost") for number in range(4)]
         old = begin(b"release 0.2.0", "")
-        await until(lambda: len(leader._waiters) == 4)
+        await until(lambda: len(leader._lock._waiters) == 4)
         healthy = asyncio.create_task(session.execute("CREATE TABLE t (v)"))
-        await until(lambda: len(leader._waiters) == 5)
+        await until(lambda: len(leader._lock._waiters) == 5)
         if holder_dies:
             leader._open.heartbeat_deadline = 0
             dead.append(begin(b"late"))

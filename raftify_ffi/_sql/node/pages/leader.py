@@ -11,22 +11,22 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from ...._errors import DiskFull, QuotaExceeded, Refused
-from ...._model.prepare import FULL, WAIT, DiskRoom, Fragment, PrepareBatch, Proposal, Reply, Verdict
+from ...._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
 from ...._model.quota import format_size
 from ...._model.store_interface import Host
 from ...commands import count_statements, read_texts
-from ...controls import check_command, check_in_transaction, frees_space
-from ...errors import stale_snapshot
+from ...controls import check_command, check_in_transaction
+from ...errors import Rollback, stale_snapshot
 from ...format import NO_RESULTS, Action, Begin, Request, read_request, with_counters
 from ...syntax import Kind, classify, is_write
+from ..leader import BATCH_TIME_LIMIT_S, Leader
 from ..limits import DEADLINE_PASSED, LimitExceeded, RunningSql, Watchdog, WriteLimits
 from ..lock_holder import OpenTransaction
 from ..transfers import Transfer, batch_bytes, cursor_lost
-from ..write_lock import BATCH_TIME_LIMIT_S, WriteLock
-from .disk import RoomWait, rounded_room
 from .file import PageFile
 from .library import WRITE_FAILURES, NeedsThread, Stopped
 from .native import PAGE_BYTES, Commit, Writer
+from .space import RoomWait, SpaceRules
 
 T = TypeVar("T")
 
@@ -40,47 +40,37 @@ _LOOP_WAIT_S: Final = 0.005
 _STATEMENT_BYTES: Final = 200
 #: A session may have to keep the answer to an autocommit request for a retry.
 _MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
-#: How far a transaction may take the database beyond its quota. Small writes can therefore reach the quota, which makes
-#: the cluster report it, and they need not look it up.
-_QUOTA_MARGIN_BYTES: Final = 256 << 10
 #: How long a `VACUUM` without room waits in any case, because members truncate their write-ahead logs unannounced.
 _VACUUM_WAIT_S: Final = 3.0
-#: The most changed pages that a transaction keeps in memory, and the most disk space that a member needs for each byte.
-_MAX_UNSPILLED_BYTES: Final = 6 << 20
-_DISK_BYTES_PER_BYTE: Final = 4
-_UNLIMITED_BYTES: Final = 1 << 63
 
 
-class PageLeader(WriteLock[OpenTransaction]):
-    """Gives verdicts on proposed commands."""
+class PageLeader(Leader[OpenTransaction]):
+    """Runs the SQL of the commands that the write lock admits."""
 
     def __init__(self, file: PageFile, writer: Writer, limits: WriteLimits, watchdog: Watchdog, host: Host) -> None:
         super().__init__(limits, host)
-        self._file, self._writer, self._watchdog = file, writer, watchdog
+        self._file = file
+        self._writer = writer
+        self._watchdog = watchdog
+        self._space = SpaceRules(file, writer, host)
+        self._room_wait = RoomWait()
         #: Whether the last verdict was a fragment, so that the next batch is the same command.
         self._has_fragments = False
         #: Whether the current batch has logged anything.
         self._has_logged = False
-        self._disk: DiskRoom | None = None
-        #: Whether the current batch is full, but may write into free pages.
-        self._is_reusing = False
-        #: Whether the latest transaction has run a statement that does not free space.
-        self._has_added = False
-        #: The arguments of the latest `Writer.limit_disk`.
-        self._room, self._frees_space, self._for_freeing = _UNLIMITED_BYTES, False, 0
-        self._room_wait = RoomWait()
         #: Whether the current batch has a commit that waits for disk space.
         self._is_commit_waiting = False
 
     def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]:
-        self._has_logged, self._disk = False, batch.disk
-        self._is_reusing = batch.full and self._may_use_free_pages(batch)
+        self._has_logged = False
+        self._space.start_batch(batch)
         if self._has_fragments:
             return self._prepare_later(batch, lambda: [self._next_entry()])
+
         verdicts: list[Verdict] = []
-        if self._open is None:
+        if self._lock.holder is None:
             self._writer.start_round()
-            must_wait = batch.waiting or batch.interrupted or self._reserved_until is not None
+            must_wait = batch.waiting or batch.interrupted or self._lock.reserved_until is not None
             if not must_wait and not (batch.full and self._room_wait.is_freeing(batch.disk)):
                 verdicts = self._prepare_on_loop(batch)
         if len(verdicts) == len(batch.proposals):
@@ -91,8 +81,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         """Returns the verdicts for the quick writes at the start of a batch."""
         verdicts: list[Verdict] = []
         ends = time.monotonic() + _LOOP_TIME_LIMIT_S
-        self._limit_disk(False)
-        write = partial(self._writer.write, quick=True, max_size=self._file.size_bytes + _QUOTA_MARGIN_BYTES)
+        write = partial(self._writer.write, quick=True, max_size=self._space.limit_small_write())
         for command, _ in batch.proposals:
             if len(command) > _MAX_LOOP_COMMAND_BYTES or read_request(command) is not None:
                 break
@@ -107,11 +96,12 @@ class PageLeader(WriteLock[OpenTransaction]):
         return verdicts
 
     async def _prepare_later(self, batch: PrepareBatch, judge: Callable[[], list[Verdict]]) -> list[Verdict]:
-        had_fragments, self._is_commit_waiting = self._has_fragments, False
+        had_fragments = self._has_fragments
+        self._is_commit_waiting = False
         try:
             verdicts = await self._file.workers.run(judge, writes=True, block_s=_LOOP_WAIT_S)
         finally:
-            transfer = None if self._open is None else self._open.transfer
+            transfer = None if self._lock.holder is None else self._lock.holder.transfer
             self._writer.delivered(0 if transfer is None else transfer.kept_bytes)
         if not had_fragments:  # the batch of a fragment does not count the waiting commands
             self._schedule_waiting(batch, verdicts)
@@ -120,7 +110,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         return verdicts
 
     def forget_transaction(self) -> None:
-        if self._open is not None:
+        if self._lock.holder is not None:
             super().forget_transaction()
             self._writer.rollback()
 
@@ -134,7 +124,8 @@ class PageLeader(WriteLock[OpenTransaction]):
     # ---- running SQL -------------------------------------------------------------------------------------------------
 
     def _accept(self, commit: Commit) -> Verdict:
-        self._has_logged, self._has_fragments = True, commit.is_fragment
+        self._has_logged = True
+        self._has_fragments = commit.is_fragment
         if commit.is_fragment:
             self._room_wait.note_fragment()
         elif commit.unerased_pages:
@@ -163,55 +154,13 @@ class PageLeader(WriteLock[OpenTransaction]):
             self._watched(self._writer.reserve, size, deadline=deadline)
         return read_texts(command)
 
-    def _within_quota(self, run: Callable[..., T], statements: list[list[Any]]) -> Callable[..., T]:
-        """Limits a call of the writer to the members' disks, and to the quota unless its statements free space."""
-        frees = frees_space(statements)
-        self._has_added = not frees or (self._has_added and self._open is not None)
-        # The statements of an interactive transaction log nothing, and its commit waits for the space being freed.
-        self._limit_disk(not self._has_added, counts_freed=self._open is not None)
-        quota = None if frees else self._host.state_quota() if self._open is None else self._open.quota
-        return run if quota is None else partial(run, max_size=quota + _QUOTA_MARGIN_BYTES)
-
-    def _limit_disk(self, frees: bool, *, counts_freed: bool = False) -> None:
-        disk, room, for_freeing = self._disk, _UNLIMITED_BYTES, 0
-        if disk is not None:
-            room = disk.for_freeing if frees else disk.for_growth
-            room = rounded_room(min(room + disk.being_freed, _UNLIMITED_BYTES) if counts_freed else room)
-            for_freeing = rounded_room(disk.for_freeing) if self._file.size_bytes < self._file.total_bytes else 0
-        if (room, frees, for_freeing) != (self._room, self._frees_space, self._for_freeing):
-            self._room, self._frees_space, self._for_freeing = room, frees, for_freeing
-            self._writer.limit_disk(room, frees, for_freeing)
-
-    def _may_use_free_pages(self, batch: PrepareBatch) -> bool:
-        """Returns whether only the disks make a batch full, and its writes may fit without enlarging the file."""
-        size = sum(len(command) + _STATEMENT_BYTES for command, _ in batch.proposals)
-        lacks_room = batch.disk is not None and batch.disk.for_growth < size * _DISK_BYTES_PER_BYTE
-        return lacks_room and self._file.size_bytes < self._file.total_bytes and self._is_short()
-
-    def _lack_of_room(self, error: DiskFull) -> str:
-        reason = (self._disk and self._disk.reason) or f"{error}; free some disk space"
-        return f"it needs more disk space than is left: {reason}"
-
-    def _is_short(self) -> bool:
-        """Returns whether a full state is below its quota, so that the disks are the cause."""
-        return self._file.size_bytes < (self._host.state_quota() or _UNLIMITED_BYTES)
-
     def _interruption(self) -> str:
-        if (tx := self._open) is not None and tx.id in self._watchdog.cancelled:
+        if (tx := self._lock.holder) is not None and tx.id in self._watchdog.cancelled:
             return "was cancelled"
         return "was interrupted" if self.is_interrupted or self._file.workers.is_closed else ""
 
     def _write_rejection(self, error: Exception) -> Refused | QuotaExceeded:
-        if isinstance(error, DiskFull) and self._is_reusing and not self._frees_space:
-            return QuotaExceeded(
-                f"the write was rolled back, because {self._lack_of_room(error)}. Otherwise, write less at a time"
-            )
-        if isinstance(error, Stopped) and error.reason == "quota":
-            return QuotaExceeded(
-                "the write was rolled back, because the database would exceed its state quota of "
-                f"{format_size(self._host.state_quota() or 0)}; delete data, or raise the quota with raftify_cli quota set"
-            )
-        return self._rejection(error)
+        return self._space.quota_error(error) or self._rejection(error)
 
     def _rejection(self, error: Exception) -> Refused:
         """Converts a failure for its caller."""
@@ -225,13 +174,11 @@ class PageLeader(WriteLock[OpenTransaction]):
             if (error.data or {}).get("sqlite_errorname") == "SQLITE_TOOBIG":
                 refused = Refused(f"{error}: {self._limits.value_limit}", code=error.code, data=error.data)
         elif isinstance(error, DiskFull):
-            smaller = "delete in smaller batches" if self._frees_space else "write less at a time"
-            reason = f"{self._lack_of_room(error)}. Otherwise, {smaller}"
-            refused = LimitExceeded(f"the write was rolled back, because {reason}")
+            refused = LimitExceeded(self._space.disk_full_message(error))
         else:
             refused = LimitExceeded(f"the write was rolled back, because of an error on the leader: {error}")
-        data = {**(refused.data or {}), "in_transaction": self._open is not None and self._writer.in_transaction}
-        if self._open is not None and self._open.options.total_changes is not None:
+        data = {**(refused.data or {}), "in_transaction": self._lock.holder is not None and self._writer.in_transaction}
+        if self._lock.holder is not None and self._lock.holder.options.total_changes is not None:
             data["counters"] = list(self._writer.counters())
         return Refused(str(refused), code=refused.code, data=data, committed=False)
 
@@ -242,13 +189,17 @@ class PageLeader(WriteLock[OpenTransaction]):
     ) -> Verdict:
         is_plain = all(classify(sql).kind in (Kind.READ, Kind.WRITE) for sql in {sql for (sql,) in statements})
         foreign_keys = is_plain or check_command(statements)
-        if batch.full and not (self._is_reusing or frees_space(statements)):
+        if batch.full and not self._space.accepts_when_full(statements):
             return FULL
         return self._accept(write(command, foreign_keys))
 
     def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
         verdict = WAIT if self._room_wait.continues(proposal, batch.disk) else self._try_write(proposal, batch)
-        if verdict is FULL and self._is_short() and self._room_wait.after_failure(proposal, batch.disk, 0.0):
+        if (
+            verdict is FULL
+            and self._space.is_below_quota()
+            and self._room_wait.after_failure(proposal, batch.disk, 0.0)
+        ):
             verdict = WAIT
         if verdict is not WAIT:
             self._room_wait.end()
@@ -261,7 +212,8 @@ class PageLeader(WriteLock[OpenTransaction]):
         statements = []
         try:
             statements = self._read_texts(proposal.command, deadline)
-            write = partial(self._watched, self._within_quota(self._writer.write, statements), deadline=deadline)
+            limited = partial(self._writer.write, max_size=self._space.limit_write(statements))
+            write = partial(self._watched, limited, deadline=deadline)
             return self._run_command(proposal.command, statements, batch, write)
         except WRITE_FAILURES as error:
             is_full = isinstance(error, DiskFull)
@@ -278,9 +230,8 @@ class PageLeader(WriteLock[OpenTransaction]):
         """A `VACUUM` cannot be split, so its errors name other ways out."""
         size, limits = self._file.size_bytes, self._limits
         if isinstance(error, DiskFull):
-            reason = (
-                f"{self._lack_of_room(error)}. It needs up to {format_size(2 * size)}, and less after you delete rows"
-            )
+            lack = self._space.lack_of_room(error)
+            reason = f"{lack}. It needs up to {format_size(2 * size)}, and less after you delete rows"
         elif error.reason == "max_write_bytes":
             reason = (
                 f"it rewrites the whole database, which exceeds max_write_bytes={limits.max_write_bytes}; raise that "
@@ -299,9 +250,8 @@ class PageLeader(WriteLock[OpenTransaction]):
                 self._read_texts(request.command, time.monotonic() + BATCH_TIME_LIMIT_S), options.foreign_keys
             )
             if not batch.full:
-                self._limit_disk(False)
+                max_size = self._space.limit_small_write()
                 writer.begin(options.foreign_keys, options.last_row_id, options.total_changes or 0)
-                max_size = self._file.size_bytes + _QUOTA_MARGIN_BYTES
                 run = partial(writer.run, max_size=max_size, batch_bytes=_MAX_AUTOCOMMIT_ANSWER_BYTES)
                 answers = self._watched(run, request.command, deadline=time.monotonic() + BATCH_TIME_LIMIT_S)
                 if len(answers) <= _MAX_AUTOCOMMIT_ANSWER_BYTES and not writer.has_more_rows:
@@ -321,62 +271,56 @@ class PageLeader(WriteLock[OpenTransaction]):
             self._writer.begin(options.foreign_keys, options.last_row_id, options.total_changes or 0)
         except WRITE_FAILURES as error:
             return self._rejection(error)
-        self._has_added = False
         return OpenTransaction(id, options, quota=self._host.state_quota())
 
     def _roll_back(self) -> None:
         self._writer.rollback()
 
-    def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
-        if request.action is Action.COMMIT and self._open is not None and self._open.id == request.id:
-            if self._may_need_freed_space() and self._room_wait.after_failure(proposal, batch.disk, 0.0):
-                self._is_commit_waiting = True
-                return WAIT
-            self._room_wait.end()
-        return super()._continue(request, proposal, batch)
-
-    def _will_have_room(self, batch: PrepareBatch) -> bool:
-        return batch.disk is not None and batch.disk.being_freed > 0 and self._is_short()
-
-    def _may_need_freed_space(self) -> bool:
-        """A commit that does not fit cannot be repeated, so this uses an upper bound on the transaction's size."""
-        if (disk := self._disk) is None or not disk.being_freed:
-            return False
-        size = self._file.database.disk_usage().temporary_bytes + _MAX_UNSPILLED_BYTES
-        return size * _DISK_BYTES_PER_BYTE > (disk.for_growth if self._has_added else disk.for_freeing)
-
     def _step(self, tx: OpenTransaction, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
-        writer, transfer, tx.transfer = self._writer, tx.transfer, None
+        transfer = tx.transfer
+        tx.transfer = None
         try:
             if request.header is not None and request.header.after is not None:
                 if transfer is None or not transfer.is_next(request.header.after):
                     raise cursor_lost()
-                answers = self._watched(writer.fetch, batch_bytes(request.header), deadline=proposal.deadline)
+                answers = self._watched(self._writer.fetch, batch_bytes(request.header), deadline=proposal.deadline)
                 return self._reply(tx, transfer, answers)
-            if request.action is Action.RUN:
-                statements = self._read_texts(request.command, proposal.deadline)
-                check_in_transaction(statements, tx.options.foreign_keys)
-                if batch.full and not (self._is_reusing or frees_space(statements) or self._will_have_room(batch)):
-                    self._abort("the database has reached its quota")
-                    return FULL
-                run = self._within_quota(partial(writer.run, batch_bytes=batch_bytes(request.header)), statements)
-                answers = self._watched(run, request.command, deadline=proposal.deadline)
-                if request.header is None:
-                    return Reply(answers)
-                tx.latest_sql = statements
-                return self._reply(tx, Transfer(self._limits), answers)
-            self._limit_disk(not self._has_added)
-            commit = self._watched(writer.commit, NO_RESULTS, deadline=proposal.deadline)
+            if request.action is not Action.RUN:
+                return self._commit(tx, proposal, batch)
+
+            statements = self._read_texts(request.command, proposal.deadline)
+            check_in_transaction(statements, tx.options.foreign_keys)
+            if batch.full and not (self._space.accepts_when_full(statements) or self._space.will_have_room()):
+                self._abort(Rollback.QUOTA)
+                return FULL
+
+            max_size = self._space.limit_statements(tx, statements)
+            run = partial(self._writer.run, max_size=max_size, batch_bytes=batch_bytes(request.header))
+            answers = self._watched(run, request.command, deadline=proposal.deadline)
+            if request.header is None:
+                return Reply(answers)
+            tx.latest_sql = statements
+            return self._reply(tx, Transfer(self._limits), answers)
         except WRITE_FAILURES as error:
             rejection = self._write_rejection(error)
-            if not writer.in_transaction:
-                self._abort("a statement failed")
+            if not self._writer.in_transaction:
+                self._abort(Rollback.STATEMENT_FAILED)
             return rejection
+
+    def _commit(self, tx: OpenTransaction, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        if self._space.may_need_freed_space(tx) and self._room_wait.after_failure(proposal, batch.disk, 0.0):
+            self._is_commit_waiting = True
+            return WAIT
+        self._room_wait.end()
+
+        self._space.limit_commit(tx)
+        commit = self._watched(self._writer.commit, NO_RESULTS, deadline=proposal.deadline)
         if commit.changed_pages:
-            self._end("its commit did not reach the log")
+            self._end(Rollback.COMMIT_NOT_LOGGED)  # what a retry hears if the entry is lost
             return self._accept(commit)
-        self._end("it changed nothing")
-        writer.discard()
+
+        self._writer.discard()
+        self._end(Rollback.UNCHANGED)
         return Reply(NO_RESULTS)
 
     def _reply(self, tx: OpenTransaction, transfer: Transfer, answers: bytes) -> Reply:

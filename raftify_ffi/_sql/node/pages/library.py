@@ -11,7 +11,7 @@ from msgspec import msgpack
 from ...._apply.faults import LocalFault
 from ...._errors import Closed, DirectoryInUse, DiskFull, Refused, StorageError, WrongDirectory
 from ...._ffi.library import ffi, lib
-from ...errors import ROLLED_BACK, sql_error
+from ...errors import Rollback, rollback_message, sql_error
 
 
 class NeedsThread(Exception):
@@ -89,7 +89,7 @@ def _error(kind: str, message: str, data: dict[str, Any]) -> Exception:
     if kind == "stopped":
         return Stopped(message, data.get("statement"))
     if kind == "discarded":
-        return sql_error(f"{ROLLED_BACK} the leader changed; run it again from the start", data=data)
+        return sql_error(rollback_message(Rollback.LEADER_CHANGED), data=data)
     if kind in _ERRORS:
         return _ERRORS[kind](message)
     return Refused(message, code=kind, data=data or None, committed=False)

@@ -34,7 +34,7 @@ from django.db.migrations.loader import MigrationLoader
 from .... import dbapi
 from ...._sql.client.attempts import this_process
 from ...._sql.client.results import Result
-from ...._sql.errors import FENCED, ROLLED_BACK
+from ...._sql.errors import is_fenced, is_locked, rollback_reason
 from ...._sql.format import Parameters
 from ...._sql.syntax import classify
 from ...._util.escape import escape
@@ -107,7 +107,7 @@ class MigrationLock:
                     break
                 polls = polls + 1 if holder == seen else 0
             except sqlite3.OperationalError as error:
-                if not str(error).startswith(("database is locked", ROLLED_BACK)):
+                if not is_locked(error) and rollback_reason(error) is None:
                     raise
                 continue
             seen = holder
@@ -175,7 +175,7 @@ def _exclusively(connection: Any, step: Callable[[], T], report: Callable[[str],
             report("Another host has changed the database meanwhile, so migrate starts again.")
             return step()
         except (OperationalError, sqlite3.OperationalError) as error:
-            if str(error) != FENCED:
+            if not is_fenced(error):
                 raise
             raise CommandError(
                 "another host took over the migrations while this one was unresponsive; run it again"
