@@ -52,7 +52,7 @@ MAX_ROW_ID: Final = (1 << 63) - 1
 #: The answer to a command without statements.
 NO_RESULTS: Final = b"\x90"
 _ENTRY_PREFIX: Final = b"\xc1E"
-_REQUEST_PREFIX: Final = b"\xc1T"
+REQUEST_PREFIX: Final = b"\xc1T"
 _FETCH_PREFIX: Final = b"\xc1F"
 #: Followed by the length of a `BatchHeader` in two bytes, the header, and an answer.
 _BATCH_PREFIX: Final = b"\xc1B"
@@ -319,7 +319,7 @@ def write_request(
     token: bytes | None = None,
     header: RequestHeader | None = None,
 ) -> bytes:
-    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin, token, header))
+    return REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin, token, header))
 
 
 def split_token(reply: bytes) -> tuple[bytes | None, bytes]:
@@ -339,9 +339,7 @@ def write_fetch(fetch: Fetch) -> bytes:
     return _FETCH_PREFIX + msgpack.encode(fetch)
 
 
-def _split_header(reply: bytes, prefix: bytes, decoder: msgpack.Decoder[T]) -> tuple[T | None, bytes]:
-    if not reply.startswith(prefix):
-        return None, reply
+def _split_header(reply: bytes, prefix: bytes, decoder: msgpack.Decoder[T]) -> tuple[T, bytes]:
     start = len(prefix) + 2
     end = start + int.from_bytes(reply[start - 2 : start], "big")
     return decoder.decode(reply[start:end]), reply[end:]
@@ -349,11 +347,15 @@ def _split_header(reply: bytes, prefix: bytes, decoder: msgpack.Decoder[T]) -> t
 
 def split_batch(reply: bytes) -> tuple[BatchHeader | None, bytes]:
     """Returns the header of a batch, or None for the last one, and its answer."""
+    if not reply.startswith(_BATCH_PREFIX):
+        return None, reply
     return _split_header(reply, _BATCH_PREFIX, _BATCH_HEADER)
 
 
 def split_counters(reply: bytes) -> tuple[Counters | None, bytes]:
     """Returns the counters in a reply, if it has any, and the rest of it."""
+    if not reply.startswith(_COUNTERS_PREFIX):
+        return None, reply
     return _split_header(reply, _COUNTERS_PREFIX, _COUNTERS)
 
 
@@ -390,7 +392,7 @@ def read_indexed_rows(answer: bytes) -> tuple[Rows, int]:
 def read_request(command: bytes) -> Request | None:
     """Decodes a request of an interactive transaction. Returns None for any other bytes."""
     try:
-        return _REQUEST.decode(memoryview(command)[2:]) if command.startswith(_REQUEST_PREFIX) else None
+        return _REQUEST.decode(memoryview(command)[2:]) if command.startswith(REQUEST_PREFIX) else None
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return None
 

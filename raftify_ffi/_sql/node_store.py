@@ -327,7 +327,8 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         return self.opened is not None and self.opened.leader.in_transaction
 
     def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]:
-        return self._database.leader.prepare(batch)
+        assert self.opened is not None
+        return self.opened.leader.prepare(batch)
 
     def discard(self) -> Awaitable[None] | None:
         return None if self.opened is None else self.opened.leader.discard()

@@ -480,8 +480,6 @@ def _adapted(sql: str, rows: Iterable[Any]) -> list[Parameters]:
 
     def adapt_row(row: Any) -> Parameters:
         nonlocal names
-        if type(row) in (list, tuple) and plain.issuperset(map(type, row)):
-            return list(row)
         if not hasattr(row, "__getitem__"):
             raise sqlite3.ProgrammingError(f"parameters must be a sequence or a mapping, not {type(row).__name__}")
         if not isinstance(row, Mapping):
@@ -498,7 +496,11 @@ def _adapted(sql: str, rows: Iterable[Any]) -> list[Parameters]:
             values[name] = adapt(value)
         return values
 
-    return list(map(adapt_row, rows))
+    adapted: list[Parameters] = []
+    for row in rows:
+        is_plain = type(row) in (list, tuple) and plain.issuperset(map(type, row))
+        adapted.append(list(row) if is_plain else adapt_row(row))
+    return adapted
 
 
 @lru_cache(maxsize=256)

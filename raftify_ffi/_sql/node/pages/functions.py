@@ -48,6 +48,8 @@ class UserFunctions(abc.ABC):
         self._callback: Callback | None = None
         self._numbers: list[int] = []
         self._calls = 0
+        #: Whether the pool may be counting memory that Python holds for this connection.
+        self.is_charged = False
         self._is_pooled = True
         self._defined: list[Definition] = []
         self._has_extensions = False
@@ -63,9 +65,11 @@ class UserFunctions(abc.ABC):
 
     def _run(self, request: str, *arguments: object, seconds: float | None = None, quick: bool = False) -> Any:
         self._calls += 1
-        return call(
-            request, self._id, self._calls, seconds, quick, self._is_pooled, *arguments, callback=self._callback
-        )
+        header = request, self._id, self._calls, seconds, quick, self._is_pooled
+        return call(*header, *arguments, callback=self._callback, on_large_reply=self._note_charge)
+
+    def _note_charge(self) -> None:
+        self.is_charged = True
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
         """Runs a query on this node, for example to find out which functions SQLite has."""

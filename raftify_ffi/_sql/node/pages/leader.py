@@ -17,7 +17,7 @@ from ...._model.store_interface import Host
 from ...commands import count_statements, read_texts
 from ...controls import check_command, check_in_transaction
 from ...errors import Rollback, stale_snapshot
-from ...format import NO_RESULTS, Action, Begin, Request, read_request, with_counters
+from ...format import NO_RESULTS, REQUEST_PREFIX, Action, Begin, Request, with_counters
 from ...syntax import Kind, classify, is_write
 from ..leader import BATCH_TIME_LIMIT_S, Leader
 from ..limits import DEADLINE_PASSED, LimitExceeded, RunningSql, Watchdog, WriteLimits
@@ -71,7 +71,8 @@ class PageLeader(Leader[OpenTransaction]):
         if self._lock.holder is None:
             self._writer.start_round()
             must_wait = batch.waiting or batch.interrupted or self._lock.reserved_until is not None
-            if not must_wait and not (batch.full and self._room_wait.is_freeing(batch.disk)):
+            awaits_room = batch.full and self._room_wait.is_freeing(batch.disk)
+            if not (must_wait or awaits_room or batch.proposals[0].command.startswith(REQUEST_PREFIX)):
                 verdicts = self._prepare_on_loop(batch)
         if len(verdicts) == len(batch.proposals):
             return verdicts
@@ -83,7 +84,7 @@ class PageLeader(Leader[OpenTransaction]):
         ends = time.monotonic() + _LOOP_TIME_LIMIT_S
         write = partial(self._writer.write, quick=True, max_size=self._space.limit_small_write())
         for command, _ in batch.proposals:
-            if len(command) > _MAX_LOOP_COMMAND_BYTES or read_request(command) is not None:
+            if len(command) > _MAX_LOOP_COMMAND_BYTES or command.startswith(REQUEST_PREFIX):
                 break
             try:
                 verdicts.append(self._run_command(command, read_texts(command), batch, write))
@@ -101,8 +102,10 @@ class PageLeader(Leader[OpenTransaction]):
         try:
             verdicts = await self._file.workers.run(judge, writes=True, block_s=_LOOP_WAIT_S)
         finally:
-            transfer = None if self._lock.holder is None else self._lock.holder.transfer
-            self._writer.delivered(0 if transfer is None else transfer.kept_bytes)
+            if self._writer.is_charged or self._writer.has_more_rows:
+                transfer = None if self._lock.holder is None else self._lock.holder.transfer
+                self._writer.delivered(0 if transfer is None else transfer.kept_bytes)
+
         if not had_fragments:  # the batch of a fragment does not count the waiting commands
             self._schedule_waiting(batch, verdicts)
         if self._is_commit_waiting or (had_fragments and not self._has_fragments):

@@ -49,6 +49,8 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
     "needs_thread": NeedsThread,
     "storage": StorageError,
 }
+#: The pool may count a larger reply until it has been delivered.
+_LARGE_REPLY_BYTES: Final = 256 << 10
 _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder().decode
 
@@ -71,12 +73,14 @@ class Callback:
         reply.len = len(data)
 
 
-def call(*request: object, callback: Callback | None = None) -> Any:
+def call(*request: object, callback: Callback | None = None, on_large_reply: Callable[[], None] | None = None) -> Any:
     """Runs a request without the GIL, and returns its result."""
     data = _encode(request)
     reply = ffi.new("raftify_sql_bytes *")
     try:
         failed = lib.raftify_sql_call(data, len(data), ffi.NULL if callback is None else callback.raw, reply)
+        if reply.len > _LARGE_REPLY_BYTES and on_large_reply is not None:
+            on_large_reply()
         result = _decode(ffi.buffer(reply.data, reply.len))
     finally:
         lib.raftify_sql_free(reply)

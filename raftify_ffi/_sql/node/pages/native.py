@@ -288,6 +288,7 @@ class Connection(UserFunctions):
     def delivered(self, kept_bytes: int = 0) -> None:
         """Tells the pool that the results have left Python, except for `kept_bytes`. Until then, it counts each reply of
         more than 256 KiB, and other calls may be waiting for that memory."""
+        self.is_charged = kept_bytes > 0
         try:
             call("delivered", self._id, kept_bytes)
         except Closed:
@@ -371,6 +372,7 @@ class Writer(Connection):
     def reserve(self, size: int, seconds: float | None = None) -> None:
         """Charges the pool for memory in Python, until `delivered`. A failure rolls back."""
         self._run("reserve", size, seconds=seconds)
+        self._note_charge()
 
     def commit(self, result: bytes, seconds: float | None = None) -> Commit:
         """Commits the open transaction. It stays open if a deferred constraint fails."""
