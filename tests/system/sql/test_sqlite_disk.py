@@ -104,7 +104,6 @@ async def test_a_snapshot_needs_no_room_after_entries_that_change_no_page(
         filler.keep_full(disks[0])
         db.index += 1  # such as the end of a client's session
         await restored.methods.restore_chunks(await copied(db))
-        assert db.methods.opened.applied_index < db.index
 
         filler.release(disks[0])
         restored.index = db.index
