@@ -24,7 +24,6 @@ NODE_BUSY: Final = "raftify.sql_node_busy"
 NO_QUERY: Final = "that is no query for an SqliteStore"
 
 FENCED: Final = "the write was rejected, because another process has taken over this connection's lock"
-_LOCKED: Final = "database is locked"
 
 
 class Rollback(enum.Enum):
@@ -117,14 +116,14 @@ def sql_error(message: str, kind: str = "OperationalError", **facts: Any) -> Ref
 
 def database_locked() -> Refused:
     return sql_error(
-        f"{_LOCKED}: another transaction held the write lock until the deadline; retry, or pass a larger timeout=",
+        "database is locked: another transaction held the write lock until the deadline; retry, or pass a larger timeout=",
         data={"sqlite_errorcode": 5, "sqlite_errorname": "SQLITE_BUSY"},
     )
 
 
 def stale_snapshot(advice: str = "roll back and retry, or use BEGIN IMMEDIATE") -> Refused:
     return sql_error(
-        f"{_LOCKED}: another connection has written since this transaction first read; {advice}",
+        f"database is locked: another connection has written since this transaction first read; {advice}",
         data={"sqlite_errorcode": 517, "sqlite_errorname": "SQLITE_BUSY_SNAPSHOT"},
     )
 
@@ -143,7 +142,7 @@ def failed_statement(error: Refused) -> int | None:
 
 
 def is_locked(error: BaseException) -> bool:
-    return str(error).startswith(_LOCKED)
+    return str(error).startswith("database is locked")
 
 
 def is_fenced(error: BaseException) -> bool:
