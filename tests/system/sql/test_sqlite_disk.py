@@ -81,7 +81,7 @@ class Members(LoopCluster):
         await SqliteStore.on(self.leader.raft).execute(sql, timeout=TIMEOUT)
 
     async def health(self) -> tuple[bool, str]:
-        return (await assess([self.leader.addr], TIMEOUT, 0.2)).judge()
+        return (await assess([self.leader.raft.addr], TIMEOUT, 0.2)).judge()
 
     async def assert_equal(self) -> None:
         sql = "SELECT count(*), sum(id), max(data) FROM t"
