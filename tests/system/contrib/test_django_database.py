@@ -286,6 +286,7 @@ def test_an_interrupted_run_leaves_no_node(addr, environment, tmp_path, number):
 
 
 @pytest.mark.deep
+@pytest.mark.prints_traceback("ImproperlyConfigured")
 def test_a_test_node_that_cannot_start_names_the_setting(manage):
     databases = {"default": {"TEST": {"ON_CONNECT": "missing:add"}}}
     output = manage("test", "django_notes.cases.Paused", status=1, DATABASES=json.dumps(databases))

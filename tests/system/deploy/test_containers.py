@@ -89,6 +89,7 @@ class Compose:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("sql", ["", "true"])
+@pytest.mark.prints_traceback("urllib.error")  # the health check, until the node is ready
 def test_compose_starts_a_healthy_cluster(sql: str, network: Network) -> None:
     compose = Compose(network, DEPLOY, RAFTIFY_SERVE_SQL=sql)
     compose.up()
@@ -100,6 +101,7 @@ def test_compose_starts_a_healthy_cluster(sql: str, network: Network) -> None:
 
 @pytest.mark.deep
 @pytest.mark.hangs_after(600)
+@pytest.mark.prints_traceback("urllib.error")  # the health check, until the node is ready
 def test_compose_runs_the_example_site(network: Network) -> None:
     need("curl")
     pytest.importorskip("django_tasks_db")

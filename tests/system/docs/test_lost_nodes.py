@@ -193,7 +193,7 @@ def test_an_application_joins_in_the_place_of_a_lost_node(site: Site, lost: int)
 @pytest.mark.deep
 @every_position
 def test_a_learner_in_reserve_replaces_a_lost_voter(site: Site, lost: int) -> None:
-    site.bootstrap(replace_lost_voters=10)
+    site.bootstrap(replace_lost_voters=30)  # the minimum is ten election timeouts
     voters = site.addrs
     site.addrs = {**voters, NEW_ID: site.spare_addr}
     site.start_new_node()
