@@ -18,6 +18,7 @@ PROGRAM = PROGRAMS / "restore_within_limit.py"
 
 @pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux")
 @pytest.mark.deep
+@pytest.mark.prints_traceback("MemoryError")
 async def test_a_node_that_cannot_restore_its_state_exits_with_the_reason(tmp_path: Path) -> None:
     addrs = free_addrs(3)
     peers, config = dict(enumerate(addrs, 1)), quick_config(tmp_path / "logs", trailing_entries=0)
