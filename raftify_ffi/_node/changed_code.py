@@ -55,7 +55,7 @@ class _Run(msgspec.Struct):
 
 class _History(msgspec.Struct):
     runs: list[_Run] = []
-    #: Whether earlier runs are those of an archived or lost cluster. The node then restores a snapshot of its own replay.
+    #: Whether earlier runs belong to an archived or lost cluster. The node then restores a snapshot of its own replay.
     is_restored: bool = False
     #: Whether the directory had no entries, and no release has passed the comparison with the leader's since.
     awaits_comparison: bool = False

@@ -29,7 +29,7 @@ _HANDSHAKE_TIMEOUT_S: Final = 2.0
 
 
 def split_addresses(addrs: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """Splits the arguments of `request_id` into the new node's address, which may be empty, and those of its peers."""
+    """Splits the arguments of `request_id` into the new node's address, which may be empty, and its peers' addresses."""
     if not addrs:
         raise InvalidArgument("request_id takes (peer_addr) or (raft_addr, peer_addr, …)")
     if len(addrs) == 1:

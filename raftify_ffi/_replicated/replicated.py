@@ -50,7 +50,7 @@ class Interface:
     `in_format`.
 
     An `on_alarm` with `@command(changed=…)` is a command only if the cluster's initial state had it as one, so that adding
-    the marker changes no schema. `alarm_commands` names those that a state lists.
+    the marker changes no schema. `alarm_commands` names the handlers that a state lists.
     """
 
     def __init__(

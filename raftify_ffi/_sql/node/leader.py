@@ -75,7 +75,7 @@ class Leader(ABC, Generic[T]):
     def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]:
         """Runs `_decide_verdicts` on a thread, and then `_schedule_waiting` on the event loop.
 
-        Quick writes may skip both while the lock is free and nobody waits.
+        Quick writes may skip both while the lock is free and no writer waits.
         """
 
     @abstractmethod

@@ -95,7 +95,7 @@ class WriteLock(Generic[T]):
         self.reserved_until: float | None = None
         #: Why recent transactions were rolled back, by id.
         self._ended: Recent[bytes, Rollback] = Recent(_MAX_ENDED_TRANSACTIONS)
-        #: The waiting transactions whose clients can ask again. Those of release 0.2.0 cannot.
+        #: The waiting transactions whose clients can ask again. Clients of release 0.2.0 cannot.
         self._waiters: Recent[bytes, None] = Recent(_MAX_WAITERS)
         self._slow_clients = SlowClients(max_allowance=limits.write_timeout)
         self._total_held_seconds = 0.0

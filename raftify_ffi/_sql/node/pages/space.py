@@ -66,7 +66,7 @@ class SpaceRules:
     # ---- limits ------------------------------------------------------------------------------------------------------
 
     def limit_small_write(self) -> int:
-        """Returns the size that the database may reach without a look at the quota."""
+        """Returns the size that the database may reach without checking the quota."""
         self._limit_disk(frees=False)
         return self._file.size_bytes + _QUOTA_MARGIN_BYTES
 
