@@ -20,6 +20,7 @@ import stores
 from history import look_on, write_on
 
 from raftify_ffi import Config, Raft, RaftError
+from raftify_ffi._model.events import EventHub
 
 SPEC: dict[str, Any] = json.loads(sys.argv[4])
 
@@ -32,21 +33,39 @@ def pickled(error: BaseException) -> str:
     return base64.b64encode(pickle.dumps(error)).decode()
 
 
+def record_events() -> list[str]:
+    """Returns a list that collects the names of all events.
+
+    `events()` would miss a snapshot that the node installs before `run()` has returned.
+    """
+    names: list[str] = []
+    publish = EventHub.publish
+
+    def record(hub: EventHub, event: Any) -> None:
+        names.append(type(event).__name__)
+        publish(hub, event)
+
+    EventHub.publish = record
+    return names
+
+
+EVENTS = record_events()
+
+
 class Program:
     def __init__(self, raft: Raft[Any]) -> None:
         self.raft = raft
         self.load: list[asyncio.Task[None]] = []
-        self.events: list[str] = []
         #: The money that each caller of `do_earn` has been told of, and what it was told wrongly.
         self.earned: dict[str, int] = {}
         self.wrong: list[str] = []
         self.earning = True
 
     async def watch(self) -> None:
-        """Keeps the names of events, and says why the node ended."""
+        """Says why the node ended."""
         try:
-            async for event in self.raft.events():
-                self.events.append(type(event).__name__)
+            async for _ in self.raft.events():
+                pass
         except RaftError as error:
             say(event="ended", error=pickled(error))
         else:
@@ -74,7 +93,7 @@ class Program:
         return self.raft.status.to_dict()
 
     async def do_events(self) -> list[str]:
-        return self.events
+        return EVENTS
 
     async def do_wait_for(self, **what: Any) -> Any:
         return (await self.raft.wait_for(**what)).to_dict()
