@@ -67,14 +67,14 @@ async def on_a_member(raft: Raft[Accounts], savings: Raft[Savings], other: Raft[
     names: list[str] = await savings.call(Savings.names)
     left = Accounts().withdraw("ann", 10)
     one: Command[Accounts, [str, int], None] = Accounts.add
-    wrong: str = await raft.call(Accounts.total)  # ! Argument 1 to "call" of "RaftCommands" has incompatible type "Query[Accounts, [], int]"; expected "Method[Accounts, [], str]"
-    await raft.call(Accounts.withdraw, 5)  # ! Argument 2 to "call" of "RaftCommands" has incompatible type "int"; expected "str"
-    await raft.call(Accounts.add, "ann")  # ! Missing positional argument "amount" in call to "call" of "RaftCommands"
-    await raft.call(Accounts.withdraw, "ann", amont=5)  # ! Unexpected keyword argument "amont" for "call" of "RaftCommands"
-    await raft.call(Accounts.plain)  # ! Argument 1 to "call" of "RaftCommands" has incompatible type "Callable[[Accounts], int]"
-    await raft.call(Locks.acquire, "a")  # ! Argument 1 to "call" of "RaftCommands" has incompatible type "Command[Locks, [str], bool]"; expected "Method[Accounts, [str], bool]"
-    await raft.call(Savings.names)  # ! Argument 1 to "call" of "RaftCommands" has incompatible type "Query[Savings, [], list[str]]"
-    await other.call(Accounts.total)  # ! Argument 1 to "call" of "RaftCommands" has incompatible type "Query[Accounts, [], int]"
+    wrong: str = await raft.call(Accounts.total)  # ! Argument 1 to "call" of "Raft" has incompatible type "Query[Accounts, [], int]"; expected "Method[Accounts, [], str]"
+    await raft.call(Accounts.withdraw, 5)  # ! Argument 2 to "call" of "Raft" has incompatible type "int"; expected "str"
+    await raft.call(Accounts.add, "ann")  # ! Missing positional argument "amount" in call to "call" of "Raft"
+    await raft.call(Accounts.withdraw, "ann", amont=5)  # ! Unexpected keyword argument "amont" for "call" of "Raft"
+    await raft.call(Accounts.plain)  # ! Argument 1 to "call" of "Raft" has incompatible type "Callable[[Accounts], int]"
+    await raft.call(Locks.acquire, "a")  # ! Argument 1 to "call" of "Raft" has incompatible type "Command[Locks, [str], bool]"; expected "Method[Accounts, [str], bool]"
+    await raft.call(Savings.names)  # ! Argument 1 to "call" of "Raft" has incompatible type "Query[Savings, [], list[str]]"
+    await other.call(Accounts.total)  # ! Argument 1 to "call" of "Raft" has incompatible type "Query[Accounts, [], int]"
     await raft.within(2.0).call(Accounts.withdraw, 5)  # ! Argument 2 to "call" of "Within" has incompatible type "int"; expected "str"
 
 
