@@ -12,7 +12,6 @@ from harness import ProcessCluster, one_node, serve
 from polling import TIMEOUT
 
 from raftify_ffi import (
-    RaftError,
     RaftServiceClient,
     Refused,
 )
@@ -77,7 +76,7 @@ async def test_a_request_that_would_fill_the_disk_is_rejected(tmp_path: Path, sm
         assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT) == [(20,)]
 
 
-async def test_only_the_snapshot_fails_if_it_cannot_record_its_index(
+async def test_a_node_restarts_from_a_snapshot_whose_index_it_could_not_record(
     tmp_path: Path, small_disk: Path, filler: Filler
 ) -> None:
     path = small_disk / "data.db"
@@ -86,12 +85,11 @@ async def test_only_the_snapshot_fails_if_it_cannot_record_its_index(
         with closing(sqlite3.connect(path)) as reader:
             reader.executescript("BEGIN; SELECT * FROM t")  # the write-ahead log now has to grow
             filler.keep_full(small_disk)
-            with pytest.raises(RaftError, match="disk is full"):
-                for extra in range(100):
-                    await raft.set_state_quota((1 << 30) + extra, timeout=TIMEOUT)
-                    await raft.snapshot()
+            for extra in range(100):
+                await raft.set_state_quota((1 << 30) + extra, timeout=TIMEOUT)
+                index = raft.status.applied_index
+                assert (await raft.snapshot()).index >= index
         filler.release(small_disk)
-        await raft.snapshot()
     async with one_node(tmp_path, SqliteStore(path)) as raft:
         await SqliteStore.on(raft).execute("INSERT INTO t VALUES (2)", timeout=TIMEOUT)
         assert await SqliteStore.on(raft).query("SELECT * FROM t", timeout=TIMEOUT) == [(1,), (2,)]
