@@ -128,9 +128,11 @@ class Overloaded(RaftError):
 
 @_status(-36)
 class QuotaExceeded(Overloaded):
-    """The state has reached its quota, so the leader rejected the command. It was not committed.
+    """The leader rejected a command that adds data, for lack of room. It was not committed.
 
-    Reads and commands that free space still work. Delete data, or raise the quota with `set_state_quota`.
+    Either the command does not fit in the state quota, or too many nodes are short of disk space. The message says
+    which. Reads still work, and so do commands that free space, until the disks are almost full. Delete data, raise
+    the quota with `set_state_quota`, or free disk space.
     """
 
 
@@ -172,7 +174,8 @@ class NoLeader(RaftTimeout):
 class ApplyError(RaftError):
     """The store's `apply` raised an exception for this command.
 
-    The command is committed, and the exception is its outcome on every node.
+    The command is committed, and the exception is its outcome on every node. If the exception came from a query, or
+    from a check before the command was logged, `committed` is False.
     """
 
     #: The name of the exception's type, as reported by the node that applied the command.
@@ -205,6 +208,9 @@ class Refused(ApplyError):
 
     The caller gets the same exception. If a `Replicated` class raises a subclass and the caller has imported it, the
     caller gets that subclass with its JSON-serializable attributes. Its `__init__` is not called again.
+
+    `committed` is True if a command raised it, because the command is in the log. It is False if a query raised it, or
+    if the library rejected the call before it reached the log.
 
     Args:
         message: The reason, for people to read.

@@ -1,4 +1,4 @@
-"""Copies docstrings and the CLI's help into docs/reference, so that it is readable without building the site.
+"""Copies signatures, docstrings and the CLI's help into docs/reference, so that it is readable without the site.
 
 Run it with `make reference`. A page asks for an entry with a comment, which may have mkdocstrings' options as JSON:
 
@@ -8,20 +8,26 @@ The text from there to the next such comment or `##` heading is generated. The s
 instead. A class that is not exported is named like `raftify_ffi.kit.*.Entry`, so that its module can move. If several
 classes have that name, add its bases: `raftify_ffi.kit.*.Contents(dict)`.
 
+Signatures and fields come from the source text, so they are the same on every Python version. Members keep their order
+in the source.
+
 The site's hook also loads this file, in an environment without the package, so import the package only in functions.
 """
 
 from __future__ import annotations
 
 import ast
-import dataclasses
+import enum
 import inspect
+import itertools
 import json
 import pkgutil
 import re
+import sys
 import textwrap
 from collections.abc import Iterator
-from functools import cached_property
+from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -33,10 +39,26 @@ ENTRY = re.compile(
     re.MULTILINE | re.DOTALL,
 )
 COMMANDS_MARKER = "<!-- generated: commands -->\n"
-#: These pages show whole docstrings and attributes. The others show summaries and methods.
-DETAILED_PAGES = ("errors.md", "events.md")
+#: A section of a Google-style docstring: its title, and its indented lines.
+SECTION = re.compile(r"^(?P<title>Args|Raises|Example):\n(?P<body>(?:\n* {4}.*)+)", re.MULTILINE)
+#: A longer signature gets one line for each parameter.
+SIGNATURE_WIDTH = 100
 #: Only the root command lists these options.
 COMMON_OPTIONS = ("--endpoints",)
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+@dataclass(frozen=True)
+class Definition:
+    """A statement that defines a name, and the `#:` comment above it."""
+
+    statement: ast.stmt
+    comment: str
+
+
+#: The definitions of a module or class by name. A name has several if it is overloaded or assigned again.
+Scope = dict[str, list[Definition]]
 
 
 def find_class(name: str) -> tuple[Path, ast.ClassDef]:
@@ -69,10 +91,6 @@ def one_line(text: str) -> str:
     return " ".join(text.split())
 
 
-def summary(docstring: str) -> str:
-    return one_line(docstring.partition("\n\n")[0])
-
-
 def docstring_of(value: Any) -> str:
     """Returns the docstring, without those that Python supplies, which differ between its versions."""
     text = inspect.cleandoc(value.__doc__ or "")
@@ -85,43 +103,202 @@ def docstring_of(value: Any) -> str:
     return ""
 
 
-def method_lines(cls: type, options: dict[str, Any]) -> Iterator[str]:
-    """Yields a list item for each public method or property that has a docstring."""
-    names = options.get("members", dir(cls) if options.get("inherited_members") else vars(cls)) or ()
-    for name in sorted(name for name in names if not name.startswith("_")):
-        member = inspect.getattr_static(cls, name, None)
-        is_property = isinstance(member, (property, cached_property))
-        is_method = (callable(member) or isinstance(member, classmethod)) and not inspect.isclass(member)
-        if (is_property or is_method) and (text := summary(docstring_of(member))):
-            yield f"- `{name}{'' if is_property else '()'}`: {text}"
+def markdown(docstring: str) -> str:
+    """Converts the sections of a docstring to lists and code blocks."""
+
+    def convert(section: re.Match[str]) -> str:
+        body = textwrap.dedent(section["body"])
+        if section["title"] == "Example":
+            return f"Example:\n\n{body}"
+        title = "Arguments" if section["title"] == "Args" else section["title"]
+        items = (one_line(item).partition(": ") for item in re.split(r"\n(?=\S)", body))
+        return f"{title}:\n\n" + "\n".join(f"- `{name}`: {text}" for name, _, text in items)
+
+    return SECTION.sub(convert, docstring)
 
 
-def attribute_lines(cls: type) -> Iterator[str]:
-    """Yields a list item for each field of a dataclass, or for each attribute that has a `#:` comment."""
-    commented = re.findall(r"((?:^ *#: .*\n)+) *(?:self\.)?([a-z]\w*)", inspect.getsource(cls), re.MULTILINE)
-    comments = {name: f": {one_line(comment.replace('#:', ''))}" for comment, name in commented}
-    if dataclasses.is_dataclass(cls):
-        for field in dataclasses.fields(cls):
-            yield f"- `{field.name}` (`{field.type}`){comments.get(field.name, '')}"
+def comment_above(statement: ast.stmt, lines: list[str]) -> str:
+    above = (line.strip() for line in reversed(lines[: statement.lineno - 1]))
+    comment = list(itertools.takewhile(lambda line: line.startswith("#:"), above))
+    return " ".join(line.removeprefix("#:").strip() for line in reversed(comment))
+
+
+def named_statements(body: list[ast.stmt]) -> Iterator[tuple[str, ast.stmt]]:
+    """Yields what a module or class defines for a type checker, including the attributes that `__init__` sets."""
+    for statement in body:
+        match statement:
+            case ast.If(test=ast.Name("TYPE_CHECKING")):
+                yield from named_statements(statement.body)
+            case ast.FunctionDef(name="__init__"):
+                yield statement.name, statement
+                for name, assignment in named_statements(statement.body):
+                    if name.startswith("self."):
+                        yield name.removeprefix("self."), assignment
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+                yield statement.name, statement
+            case ast.AnnAssign(target=target) | ast.Assign(targets=[target]):
+                for one in target.elts if isinstance(target, ast.Tuple) else [target]:
+                    yield ast.unparse(one), statement
+
+
+@cache
+def scope_of(module: str, class_name: str | None = None) -> Scope:
+    """Returns the definitions of a module, or of a class in it. A class that is created at run time has none."""
+    source = inspect.getsource(sys.modules[module])
+    if class_name is None:
+        body = ast.parse(source).body
     else:
-        yield from (f"- `{name}`{comment}" for name, comment in comments.items())
+        statements = (one.statement for one in scope_of(module).get(class_name, []))
+        body = next((one.body for one in statements if isinstance(one, ast.ClassDef)), [])
+
+    scope: Scope = {}
+    lines = source.splitlines()
+    for name, statement in named_statements(body):
+        scope.setdefault(name, []).append(Definition(statement, comment_above(statement, lines)))
+    return scope
 
 
-def api_entry(entry: re.Match[str], *, detailed: bool) -> str:
-    name, options = entry["name"], json.loads(entry["options"] or "{}")
+def members_of(cls: type, *, inherited: bool) -> Scope:
+    members: Scope = {}
+    for base in cls.__mro__ if inherited else [cls]:
+        if base.__module__.startswith("raftify_ffi"):
+            for name, definitions in scope_of(base.__module__, base.__name__).items():
+                members.setdefault(name, definitions)
+    return members
+
+
+def selected_members(cls: type, options: dict[str, Any]) -> Scope:
+    """Returns the members that mkdocstrings' options `members`, `inherited_members` and `filters` select."""
+    if "members" in options:
+        members = members_of(cls, inherited=True)
+        return {name: members[name] for name in options["members"] or ()}
+    excluded = "|".join(pattern.removeprefix("!") for pattern in options.get("filters", ["!^_"]))
+    members = members_of(cls, inherited=options.get("inherited_members", False))
+    return {name: definitions for name, definitions in members.items() if not re.search(excluded, name)}
+
+
+def functions_in(definitions: list[Definition]) -> list[Function]:
+    return [one.statement for one in definitions if isinstance(one.statement, Function)]
+
+
+def decorators_of(function: Function) -> set[str]:
+    return {ast.unparse(decorator).partition("(")[0].rpartition(".")[2] for decorator in function.decorator_list}
+
+
+def is_method(statement: ast.stmt) -> bool:
+    return isinstance(statement, Function) and decorators_of(statement).isdisjoint({"property", "cached_property"})
+
+
+def parameters_of(function: Function) -> list[str]:
+    """Returns the parameters as they are written, without `self` or `cls`."""
+
+    def written(parameter: ast.arg, default: ast.expr | None) -> str:
+        return ast.unparse(parameter) + (f" = {ast.unparse(default)}" if default else "")
+
+    args = function.args
+    positional = [*args.posonlyargs, *args.args]
+    defaults = [*[None] * (len(positional) - len(args.defaults)), *args.defaults]
+    parameters = list(map(written, positional, defaults))
+    if args.posonlyargs:
+        parameters.insert(len(args.posonlyargs), "/")
+    if positional and positional[0].arg in ("self", "cls"):
+        del parameters[: 2 if len(args.posonlyargs) == 1 else 1]
+
+    if args.vararg or args.kwonlyargs:
+        parameters.append(f"*{ast.unparse(args.vararg)}" if args.vararg else "*")
+    parameters += map(written, args.kwonlyargs, args.kw_defaults)
+    if args.kwarg:
+        parameters.append(f"**{ast.unparse(args.kwarg)}")
+    return parameters
+
+
+def signature(name: str, function: Function) -> str:
+    if function.name == "__init__":
+        start = f"class {name}("
+        end = ")"
+    else:
+        start = f"async def {name}(" if isinstance(function, ast.AsyncFunctionDef) else f"def {name}("
+        end = f") -> {ast.unparse(function.returns)}" if function.returns else ")"
+
+    parameters = parameters_of(function)
+    text = start + ", ".join(parameters) + end
+    if len(text) > SIGNATURE_WIDTH:
+        text = "\n".join([start, *(f"    {parameter}," for parameter in parameters), end])
+
+    # These decorators change how the function is called.
+    shown = {"classmethod", "staticmethod", "contextmanager", "asynccontextmanager", "command", "query"}
+    return "".join(f"@{decorator}\n" for decorator in sorted(decorators_of(function) & shown)) + text
+
+
+def signature_block(name: str, definitions: list[Definition]) -> str:
+    """Returns a code block with the signature of a function, or with its overloads."""
+    functions = functions_in(definitions)
+    overloads = [function for function in functions if "overload" in decorators_of(function)]
+    signatures = "\n".join(signature(name, function) for function in overloads or functions)
+    return f"```python\n{signatures}\n```" if signatures else ""
+
+
+def attribute_line(name: str, definitions: list[Definition]) -> str:
+    """Returns the list item for a field or a property."""
+    annotation: ast.expr | None = None
+    text = next((one.comment for one in definitions if one.comment), "")
+    match definitions[0].statement:
+        case ast.FunctionDef() as getter:
+            annotation = getter.returns
+            text = markdown(ast.get_docstring(getter) or "")
+        case ast.AnnAssign() as field:
+            annotation = field.annotation
+
+    item = f"`{name}`" + (f" (`{ast.unparse(annotation)}`)" if annotation else "") + (f": {text}" if text else "")
+    return "- " + textwrap.indent(item, "  ").lstrip()
+
+
+def member_paragraphs(cls: type, options: dict[str, Any]) -> Iterator[str]:
+    """Describes the attributes of a class, and then its methods."""
+    attributes = []
+    methods = []
+    for name, definitions in selected_members(cls, options).items():
+        heading = f"#### `{cls.__name__}.{name}`"
+        member = inspect.getattr_static(cls, name, None)
+        if is_method(definitions[0].statement):
+            docstring = ast.get_docstring(functions_in(definitions)[-1]) or ""
+            methods += [heading, signature_block(name, definitions), markdown(docstring)]
+        elif inspect.isfunction(member) or isinstance(member, classmethod):
+            methods += [heading, f"Another name for `{member.__name__}`."]
+        else:
+            attributes.append(attribute_line(name, definitions))
+
+    if attributes:
+        yield "Values:" if issubclass(cls, enum.Enum) else "Attributes:"
+        yield "\n".join(attributes)
+    yield from methods
+
+
+def derivation(cls: type) -> str:
+    """Names the bases of an exception, unless `RaftError` is the only one."""
+    # Python 3.10 has two classes named TimeoutError.
+    bases = list(dict.fromkeys(f"`{base.__name__}`" for base in cls.__bases__ if issubclass(base, Exception)))
+    return f"Derives from {' and '.join(bases)}." if bases not in ([], ["`RaftError`"]) else ""
+
+
+def api_entry(entry: re.Match[str]) -> str:
+    name = entry["name"]
+    options = json.loads(entry["options"] or "{}")
     value = pkgutil.resolve_name(import_path(name))
-    title = name if options.get("show_root_full_path") else name.rpartition(".")[2].partition("(")[0]
+    short_name = name.rpartition(".")[2].partition("(")[0]
+    title = name if options.get("show_root_full_path") else short_name
     # Some unexported classes have a docstring only under `TYPE_CHECKING`.
     docstring = ast.get_docstring(find_class(name)[1]) if "*" in name else docstring_of(value)
     if not docstring:
         raise ValueError(f"{name} is in the reference, so it needs a docstring")
-    if detailed:
-        # Python 3.10 has two classes named TimeoutError.
-        bases = list(dict.fromkeys(f"`{base.__name__}`" for base in value.__bases__ if issubclass(base, Exception)))
-        derivation = f"Derives from {' and '.join(bases)}." if bases not in ([], ["`RaftError`"]) else ""
-        paragraphs = [docstring, derivation, "\n".join(attribute_lines(value))]
-    else:
-        paragraphs = [summary(docstring), "\n".join(method_lines(value, options)) if inspect.isclass(value) else ""]
+
+    paragraphs = [markdown(docstring)]
+    if inspect.isclass(value):
+        if options.get("merge_init_into_class"):
+            paragraphs.insert(0, signature_block(short_name, members_of(value, inherited=True).get("__init__", [])))
+        paragraphs += [derivation(value), *member_paragraphs(value, options)]
+    elif inspect.isfunction(value):
+        paragraphs.insert(0, signature_block(short_name, scope_of(value.__module__).get(value.__name__, [])))
     return "\n\n".join([f"{entry['comment']}\n### `{title}`", *filter(None, paragraphs)]) + "\n\n"
 
 
@@ -172,9 +349,9 @@ def command_paragraphs(command: click.Command, words: tuple[str, ...] = ()) -> I
             yield from command_paragraphs(child, (*words, name))
 
 
-def generate(text: str, *, detailed: bool) -> str:
+def generate(text: str) -> str:
     """Returns a page with its generated parts brought up to date."""
-    text = ENTRY.sub(lambda entry: api_entry(entry, detailed=detailed), text)
+    text = ENTRY.sub(api_entry, text)
     introduction, marker, _ = text.partition(COMMANDS_MARKER)
     if marker:
         from raftify_ffi.cli._app import app
@@ -188,7 +365,7 @@ def stale_pages() -> dict[Path, str]:
     stale = {}
     for page in sorted((ROOT / "docs" / "reference").rglob("*.md")):
         old = page.read_text(encoding="utf-8")
-        if (new := generate(old, detailed=page.name in DETAILED_PAGES)) != old:
+        if (new := generate(old)) != old:
             stale[page] = new
     return stale
 

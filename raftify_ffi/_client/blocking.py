@@ -171,23 +171,6 @@ class BlockingClient:
 
     # ---- generated from `RaftServiceClient` by tools/generate_blocking.py; do not edit -------------------------------
 
-    def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
-        """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
-        self._run("set_state_quota()", lambda client: client.set_state_quota(quota, timeout=timeout))
-
-    def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
-        """Acknowledges the replaced states of the node that replies, like `Raft.acknowledge_replaced_states`.
-
-        See `RaftServiceClient.acknowledge_replaced_states` for details.
-        """
-        return self._run(
-            "acknowledge_replaced_states()", lambda client: client.acknowledge_replaced_states(timeout=timeout)
-        )
-
-    def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
-        """Activates the next version of the cluster's store, like `Raft.set_version`."""
-        self._run("set_version()", lambda client: client.set_version(version, timeout=timeout))
-
     def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
         """Passes `data` to the store's `query` method on one of the nodes, and returns the result.
 
@@ -220,16 +203,33 @@ class BlockingClient:
         """Reserves an id for a new node at `raft_addr`, and returns its join ticket. See `Raft.request_id`."""
         return self._run("reserve_id()", lambda client: client.reserve_id(raft_addr, timeout=timeout))
 
-    def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
-        """Returns the status of the first node that answers, as JSON text."""
-        return self._run("debug_node()", lambda client: client.debug_node(timeout=timeout))
-
     def status(self, *, timeout: Timeout = DEFAULT) -> Status:
         """Returns the status of the first node that replies.
 
         See `RaftServiceClient.status` for details.
         """
         return self._run("status()", lambda client: client.status(timeout=timeout))
+
+    def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
+        """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
+        self._run("set_state_quota()", lambda client: client.set_state_quota(quota, timeout=timeout))
+
+    def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
+        """Acknowledges the replaced states of the node that replies, like `Raft.acknowledge_replaced_states`.
+
+        See `RaftServiceClient.acknowledge_replaced_states` for details.
+        """
+        return self._run(
+            "acknowledge_replaced_states()", lambda client: client.acknowledge_replaced_states(timeout=timeout)
+        )
+
+    def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Activates the next version of the cluster's store, like `Raft.set_version`."""
+        self._run("set_version()", lambda client: client.set_version(version, timeout=timeout))
+
+    def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
+        """Returns the status of the first node that answers, as JSON text."""
+        return self._run("debug_node()", lambda client: client.debug_node(timeout=timeout))
 
     def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the addresses of all members, the term and the leader, as JSON text.

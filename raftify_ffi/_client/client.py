@@ -90,12 +90,6 @@ class RaftServiceClient:
         trace_proposals(self, self._caller, {"raftify.addrs": ",".join(url.addrs)})
 
     @classmethod
-    async def build(cls, addr: str, *, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
-        """Creates a client from the address of one member. Call `close()` when you are done with it."""
-        client = cls(addr, tls=tls, session=session)
-        return await client.__aenter__()
-
-    @classmethod
     def connect(cls, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
         """Creates a client from the addresses of one or more members, for use with `async with`."""
         return cls(*addrs, tls=tls, session=session)
@@ -138,57 +132,6 @@ class RaftServiceClient:
             ```
         """
         return ClientAt(self._caller.call, self._caller.watch, Path(path))
-
-    async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
-        """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
-        size = quota_bytes(quota)
-        await self._caller.request("set_state_quota()", NativeClient.set_state_quota, timeout, size)
-
-    async def verify(
-        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
-    ) -> Verification:
-        """Compares the whole state of all available members now, like `Raft.verify`."""
-        return await integrity.verify(
-            lambda limit: self._caller.request("verify()", NativeClient.verify, limit),
-            lambda limit: self.status(timeout=limit),
-            on_progress,
-            timeout,
-        )
-
-    async def repair(
-        self,
-        source: int,
-        *,
-        on_progress: Callable[[RepairStatus], object] | None = None,
-        timeout: Duration | None = None,
-    ) -> RepairStatus:
-        """Replaces the state of every other member with that of member `source`, like `Raft.repair`."""
-        node_id = checked("source", "count", source)
-        return await integrity.repair(
-            lambda limit: self._caller.request("repair()", NativeClient.repair, limit, node_id),
-            lambda limit: self.status(timeout=limit),
-            on_progress,
-            timeout,
-        )
-
-    async def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
-        """Acknowledges the replaced states of the node that replies, like `Raft.acknowledge_replaced_states`.
-
-        To choose the node, create the client with only that node's address.
-        """
-        reply = await self._caller.request(
-            "acknowledge_replaced_states()", NativeClient.acknowledge_replaced_states, timeout
-        )
-        return tuple(map(ReplacedState.from_json, json.loads(reply)))
-
-    async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
-        """Activates the next version of the cluster's store, like `Raft.set_version`."""
-        refuse_inside_store("set_version()")
-        number = checked("version", "count", version)
-        timeout = await check_activation(
-            self._caller, number, timeout, max(self._caller.default_timeout, _CHANGE_TIMEOUT_S)
-        )
-        await self._caller.request("set_version()", NativeClient.set_machine_version, timeout, number)
 
     @also(proposal="data")
     async def propose(self, data: Buffer | None = None, *, timeout: Timeout = DEFAULT) -> bytes:
@@ -272,20 +215,6 @@ class RaftServiceClient:
     async def _change_members(self, changes: list[Change], timeout: Timeout) -> None:
         await self._caller.request("members", NativeClient.change_members, timeout, changes)
 
-    @also(conf_change="change")
-    async def change_config(
-        self, change: ConfChangeV2 | ConfChangeRequest | None = None, *, timeout: Timeout = DEFAULT
-    ) -> None:
-        """Changes the cluster's membership from a raftify-py message. New code should use `members`.
-
-        The call first fetches the current members, and `timeout` covers both steps.
-        """
-        request = self._take("change_config", "prepare_change_config", change)
-        begun = time.monotonic()
-        status = await self._caller.member_status(timeout)
-        changes = changes_of(request, set(status.voters), set(status.learners))
-        await self._change_members(changes, timeout if timeout is DEFAULT else remaining(seconds(timeout, None), begun))
-
     async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
         """Transfers leadership to `node_id`, or by default to the up-to-date voter with the highest priority.
 
@@ -329,11 +258,6 @@ class RaftServiceClient:
             await self._caller.request("reserve_id()", NativeClient.reserve_id, timeout, addr)
         )
 
-    async def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
-        """Returns the status of the first node that answers, as JSON text."""
-        data: bytes = await self._caller.request("debug_node()", NativeClient.status, timeout)
-        return data.decode()
-
     async def status(self, *, timeout: Timeout = DEFAULT) -> Status:
         """Returns the status of the first node that replies.
 
@@ -342,6 +266,84 @@ class RaftServiceClient:
         replies only if no member does. Its role is `Role.WAITING`, and its status does not describe the cluster.
         """
         return await self._caller.status(timeout)
+
+    async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
+        """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
+        size = quota_bytes(quota)
+        await self._caller.request("set_state_quota()", NativeClient.set_state_quota, timeout, size)
+
+    async def verify(
+        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
+    ) -> Verification:
+        """Compares the whole state of all available members now, like `Raft.verify`."""
+        return await integrity.verify(
+            lambda limit: self._caller.request("verify()", NativeClient.verify, limit),
+            lambda limit: self.status(timeout=limit),
+            on_progress,
+            timeout,
+        )
+
+    async def repair(
+        self,
+        source: int,
+        *,
+        on_progress: Callable[[RepairStatus], object] | None = None,
+        timeout: Duration | None = None,
+    ) -> RepairStatus:
+        """Replaces the state of every other member with that of member `source`, like `Raft.repair`."""
+        node_id = checked("source", "count", source)
+        return await integrity.repair(
+            lambda limit: self._caller.request("repair()", NativeClient.repair, limit, node_id),
+            lambda limit: self.status(timeout=limit),
+            on_progress,
+            timeout,
+        )
+
+    async def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
+        """Acknowledges the replaced states of the node that replies, like `Raft.acknowledge_replaced_states`.
+
+        To choose the node, create the client with only that node's address.
+        """
+        reply = await self._caller.request(
+            "acknowledge_replaced_states()", NativeClient.acknowledge_replaced_states, timeout
+        )
+        return tuple(map(ReplacedState.from_json, json.loads(reply)))
+
+    async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Activates the next version of the cluster's store, like `Raft.set_version`."""
+        refuse_inside_store("set_version()")
+        number = checked("version", "count", version)
+        timeout = await check_activation(
+            self._caller, number, timeout, max(self._caller.default_timeout, _CHANGE_TIMEOUT_S)
+        )
+        await self._caller.request("set_version()", NativeClient.set_machine_version, timeout, number)
+
+    # ---- names of earlier releases -----------------------------------------------------------------------------------
+
+    @classmethod
+    async def build(cls, addr: str, *, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
+        """Creates a client from the address of one member. Call `close()` when you are done with it."""
+        client = cls(addr, tls=tls, session=session)
+        return await client.__aenter__()
+
+    @also(conf_change="change")
+    async def change_config(
+        self, change: ConfChangeV2 | ConfChangeRequest | None = None, *, timeout: Timeout = DEFAULT
+    ) -> None:
+        """Changes the cluster's membership from a raftify-py message. New code should use `members`.
+
+        The call first fetches the current members, and `timeout` covers both steps.
+        """
+        request = self._take("change_config", "prepare_change_config", change)
+        begun = time.monotonic()
+        status = await self._caller.member_status(timeout)
+        changes = changes_of(request, set(status.voters), set(status.learners))
+        await self._change_members(changes, timeout if timeout is DEFAULT else remaining(seconds(timeout, None), begun))
+
+    async def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
+        """Returns the status of the first node that answers, as JSON text."""
+        data: bytes = await self._caller.request("debug_node()", NativeClient.status, timeout)
+        return data.decode()
 
     async def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the addresses of all members, the term and the leader, as JSON text.
@@ -359,8 +361,6 @@ class RaftServiceClient:
             "peers": dict(sorted(peers.items())),
         }
         return json.dumps(facts)
-
-    # ---- names of earlier releases -----------------------------------------------------------------------------------
 
     def _slot(self) -> dict[str, Any]:
         task = asyncio.current_task()

@@ -70,7 +70,7 @@ class Versions:
 @dataclass(frozen=True)
 class LibraryFormat:
     """The library format of the cluster, as a node knows it. The leader raises it automatically
-    once every member supports a newer one."""
+    once every member requests a newer one."""
 
     #: The format in which commands are applied now.
     active: int
@@ -150,9 +150,13 @@ class FailingTask:
 class Status:
     """A node's state at one point in time. `raftify_cli debug node` shows the same fields."""
 
+    #: The id of this node.
     node_id: int
+    #: The address at which other nodes reach it.
     addr: str
+    #: Its role in the cluster.
     role: Role
+    #: The latest term that it has seen.
     term: int = 0
     #: The id of the leader, or None if none is known.
     leader_id: int | None = None
@@ -164,8 +168,11 @@ class Status:
     applied_index: int = 0
     #: The index of the last entry in this node's newest snapshot.
     snapshot_index: int = 0
+    #: The ids of the members that vote.
     voters: tuple[int, ...] = ()
+    #: The ids of the members that receive the log, but do not vote.
     learners: tuple[int, ...] = ()
+    #: This node's view of the other members, by id.
     peers: Mapping[int, PeerStatus] = dataclasses.field(default_factory=dict)
     #: If the node has stopped, the error that stopped it. If it is running, what keeps it out of its cluster, and how
     #: to fix that.

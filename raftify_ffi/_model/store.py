@@ -39,7 +39,7 @@ class Applied(NamedTuple):
     def format(self) -> int:
         """The library format in which the command is applied. The kit, replicated classes and SQL
         use it to replay old commands with their original results. A log entry raises it once every
-        member supports the new format, so it is the same on every node and in every replay. It is
+        member requests the new format, so it is the same on every node and in every replay. It is
         always 1 for a store that implements `apply` itself, unless it enables the state quota."""
         return 1
 

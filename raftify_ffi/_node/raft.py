@@ -205,22 +205,6 @@ class Raft(Generic[S]):
 
         return BlockingRaft(Raft.build(node_id, raft_addr, store, cfg, peers, config=config))
 
-    @classmethod
-    @also(addr="raft_addr")
-    def bootstrap(
-        cls, node_id: int, raft_addr: str, fsm: T, config: Config | None = None, logger: object = None
-    ) -> Raft[T]:
-        """Creates a node like `build`, with the arguments of later raftify-py releases.
-
-        The initial members come from `Config.initial_peers`, and `run()` does not return until the node stops. Log
-        records go to `logger`, an `AbstractLogger` or a `logging.Logger`. If it is None, they go to `logging` as
-        usual.
-        """
-        raft = cast("type[Raft[T]]", cls)(node_id, raft_addr, fsm, config)
-        raft._run_to_the_end = True
-        raft._logger = logger
-        return raft
-
     # ---- starting and stopping ---------------------------------------------------------------------------------------
 
     async def run(self, *, timeout: Duration | None = None) -> None:
@@ -796,10 +780,6 @@ class Raft(Generic[S]):
         named = [addr for addr in (raft_addr, peer_addr) if addr is not None]
         return await request_id([*addrs, *named], timeout, tls)
 
-    def prepare_join(self, ticket: ClusterJoinTicket) -> None:
-        """Stores a ticket for the next `join()` call that has none."""
-        self._join_ticket = ticket
-
     async def join(
         self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None = None, *, timeout: Timeout = DEFAULT
     ) -> None:
@@ -850,7 +830,7 @@ class Raft(Generic[S]):
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the store on all members, at the same log entry.
 
-        A store's versions are those of its `Replicated` class, or its `applies_versions`. Returns once this node's
+        A store's versions come from its `Replicated` class, or its `applies_versions`. Returns once this node's
         store has switched to the new version. You cannot go back to an earlier one.
 
         Raises:
@@ -959,11 +939,31 @@ class Raft(Generic[S]):
 
     # ---- names from raftify-py ---------------------------------------------------------------------------------------
 
+    @classmethod
+    @also(addr="raft_addr")
+    def bootstrap(
+        cls, node_id: int, raft_addr: str, fsm: T, config: Config | None = None, logger: object = None
+    ) -> Raft[T]:
+        """Creates a node like `build`, with the arguments of later raftify-py releases.
+
+        The initial members come from `Config.initial_peers`, and `run()` does not return until the node stops. Log
+        records go to `logger`, an `AbstractLogger` or a `logging.Logger`. If it is None, they go to `logging` as
+        usual.
+        """
+        raft = cast("type[Raft[T]]", cls)(node_id, raft_addr, fsm, config)
+        raft._run_to_the_end = True
+        raft._logger = logger
+        return raft
+
     def get_raft_node(self) -> RaftNode:
         """Returns a new `RaftNode`, the handle that raftify-py uses. Handles do not share prepared arguments."""
         from .legacy_handle import RaftNode
 
         return RaftNode(self)
+
+    def prepare_join(self, ticket: ClusterJoinTicket) -> None:
+        """Stores a ticket for the next `join()` call that has none."""
+        self._join_ticket = ticket
 
     def prepare_member_bootstrap_ready(self, leader_addr: str, node_id: int) -> None:
         """Does nothing, because initial members find each other. Kept for compatibility with raftify-py."""

@@ -1,8 +1,12 @@
 """The generated pages of docs/reference are up to date."""
 
+import dataclasses
+import re
 import runpy
 
 from locations import ROOT
+
+from raftify_ffi import Status
 
 GENERATOR = runpy.run_path(str(ROOT / "tools" / "generate_reference.py"))
 
@@ -14,6 +18,35 @@ def test_the_generated_pages_are_up_to_date() -> None:
 
 def test_a_stale_entry_is_replaced_and_the_text_around_it_is_kept() -> None:
     before, after = "# Errors\n\n<!-- api: raftify_ffi.NoLeader -->\n", "## Next\n\nNot generated.\n"
-    page = GENERATOR["generate"](f"{before}An outdated entry.\n\n{after}", detailed=True)
+    page = GENERATOR["generate"](f"{before}An outdated entry.\n\n{after}")
     assert page.startswith(f"{before}### `NoLeader`\n") and page.endswith(after)
     assert "outdated" not in page
+
+
+def entry_of(name: str) -> str:
+    return GENERATOR["generate"](f"<!-- api: raftify_ffi.{name} -->\n")
+
+
+def test_methods_show_their_signatures_and_arguments() -> None:
+    entry = entry_of("Raft")
+    assert "@classmethod\ndef build(\n    node_id: int,\n" in entry
+    assert "async def propose(data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes\n" in entry
+    assert "def watch(what: Buffer, /) -> Watch[bytes]\n" in entry  # an overload
+    assert "\n- `raft_addr`: The `host:port`" in entry
+
+
+def test_every_field_of_status_has_a_type_and_a_description() -> None:
+    entry = entry_of("Status")
+    for field in dataclasses.fields(Status):
+        assert f"\n- `{field.name}` (`{field.type}`): " in entry
+
+
+def test_raftify_py_methods_come_last() -> None:
+    methods = re.findall(r"^#### `Raft\.(\w+)`", entry_of("Raft"), re.MULTILINE)
+    assert methods[methods.index("bootstrap") :] == [
+        "bootstrap",
+        "get_raft_node",
+        "prepare_join",
+        "prepare_member_bootstrap_ready",
+        "member_bootstrap_ready",
+    ]
