@@ -43,6 +43,7 @@ nav:
           - operations/failover.md
           - operations/memory.md
           - operations/quota.md
+          - guides/scaling.md
       - Recover:
           - operations/troubleshooting.md
           - operations/recovery.md
@@ -87,6 +88,7 @@ nav:
       - reference/events.md
       - reference/cli.md
       - reference/settings.md
+      - reference/quota.md
       - reference/glossary.md
   - Internals:
       - internals/architecture.md

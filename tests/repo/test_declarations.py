@@ -89,6 +89,7 @@ def test_the_settings_that_can_change_at_run_time_are_the_same_everywhere() -> N
     assert list(config._CHANGEABLE) == names, "edit _CHANGEABLE in raftify_ffi/_model/config.py"
     places = {
         "the docstring of Raft.reconfigure": raftify_ffi.Raft.reconfigure.__doc__,
+        "docs/reference/settings.md": section("docs/reference/settings.md", "`raft.reconfigure(config)`", "\n\n"),
         "raftify_node_set in capi/src/node.rs": section("capi/src/node.rs", "/// Changes one setting", "///\n"),
     }
     problems = [

@@ -1,0 +1,25 @@
+"""The programs of docs/guides/scaling.md, as written."""
+
+from contextlib import ExitStack
+
+from doc_examples import Workspace, blocks_of
+from processes import free_ports
+
+GUIDE = {block.directive: block.text for block in blocks_of("guides", "scaling.md")}
+
+
+def test_keys_are_split_over_two_clusters(tmp_path):
+    assert set(GUIDE) == {"save shards.py", "save visit.py", "output"}
+    workspace = Workspace(tmp_path, {str(written): str(free) for written, free in enumerate(free_ports(6), 7001)})
+    for name in ("shards.py", "visit.py"):
+        (tmp_path / name).write_text(workspace.adapt(GUIDE[f"save {name}"]))
+
+    with ExitStack() as stack:
+        for shard in (0, 1):
+            for node_id in (1, 2, 3):
+                stack.enter_context(workspace.start(f"python shards.py {shard} {node_id}"))
+        workspace.wait_settled(1, 2, 3)
+        workspace.wait_settled(4, 5, 6)  # the second shard's ports
+
+        done = workspace.run("python visit.py")
+        assert (done.returncode, done.stdout) == (0, GUIDE["output"]), done.stderr
