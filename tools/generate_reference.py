@@ -250,7 +250,8 @@ def attribute_line(name: str, definitions: list[Definition]) -> str:
             annotation = field.annotation
 
     item = f"`{name}`" + (f" (`{ast.unparse(annotation)}`)" if annotation else "") + (f": {text}" if text else "")
-    return "- " + textwrap.indent(item, "  ").lstrip()
+    has_paragraphs = "\n\n" in item
+    return "- " + textwrap.indent(item, "    ").lstrip() + ("\n" if has_paragraphs else "")
 
 
 def member_paragraphs(cls: type, options: dict[str, Any]) -> Iterator[str]:
@@ -270,7 +271,7 @@ def member_paragraphs(cls: type, options: dict[str, Any]) -> Iterator[str]:
 
     if attributes:
         yield "Values:" if issubclass(cls, enum.Enum) else "Attributes:"
-        yield "\n".join(attributes)
+        yield "\n".join(attributes).rstrip()
     yield from methods
 
 

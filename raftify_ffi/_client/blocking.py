@@ -43,7 +43,7 @@ class Run(Protocol):
 class BlockingClient:
     """A synchronous client. Create one with `connect_blocking`.
 
-    Its methods have the same deadlines and errors as those of `RaftServiceClient`. It is thread-safe. Ctrl-C
+    It has the same deadlines and errors as `RaftServiceClient`. It is thread-safe. Ctrl-C
     interrupts a call, which is then not retried.
 
     A forked child can keep using the same object, and gets its own connection and session.
@@ -82,7 +82,7 @@ class BlockingClient:
         """Calls a command or query of the cluster's `Replicated` class, and returns its result.
 
         Commands always use a session, so they are applied at most once even if they are retried. The arguments and
-        errors are those of `Raft.call`.
+        errors are the same as for `Raft.call`.
         """
         return self._run("call()", lambda client: client.call(method, *args, **kwargs))
 
@@ -325,7 +325,7 @@ def connect_blocking(
     """Creates a synchronous client, for threads, web workers, scripts and notebooks.
 
     The client connects on demand, so you can create it at module level. It is closed at the end of a `with` block,
-    by `close()`, or when the process exits. The arguments are those of `RaftServiceClient`.
+    by `close()`, or when the process exits. It takes the arguments of `RaftServiceClient`.
 
     Calls from a thread that runs an event loop are rejected, because they block that loop. `allow_in_event_loop=True`
     permits them, for frameworks that call synchronous code from async code.

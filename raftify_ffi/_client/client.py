@@ -57,7 +57,7 @@ class RaftServiceClient:
     """An async client, for processes that are not nodes of the cluster.
 
     The client needs the address of only one member, and discovers the others. It connects on demand, and belongs to
-    the event loop that first uses it. Its methods have the same deadlines and errors as those of `Raft`.
+    the event loop that first uses it. It has the same deadlines and errors as `Raft`.
 
     In a session, the client retries a proposal with an unknown outcome, on any node, until the deadline. The
     proposal is applied at most once, and `propose` returns the result of that one `apply`. The first proposal opens
@@ -115,7 +115,7 @@ class RaftServiceClient:
         """Calls a command or query of the cluster's `Replicated` class, and returns its result.
 
         Commands always use a session, so they are applied at most once even if they are retried. The arguments and
-        errors are those of `Raft.call`.
+        errors are the same as for `Raft.call`.
         """
         return await self._caller.call(method, args, kwargs)
 

@@ -371,7 +371,7 @@ class Config:
     def from_toml(cls, path: str | os.PathLike[str]) -> Config:
         """Creates a `Config` from a TOML file.
 
-        Settings go at the top level, except those of `RaftConfig` in `[raft]` and those of `TlsConfig` in `[tls]`.
+        Settings go at the top level, except that `[raft]` holds the `RaftConfig`, and `[tls]` the `TlsConfig`.
         `[initial_peers]` maps ids to addresses: `1 = "host:port"`, or `1 = {addr = "host:port", role = "learner"}`.
 
         Raises:

@@ -498,7 +498,7 @@ class RaftClusters:
         self._stack = AsyncExitStack()
 
     async def __call__(self, store: Callable[..., S], nodes: int = 3, **settings: Any) -> Cluster[S]:
-        """Starts a cluster: `cluster = await raft_cluster(Accounts, nodes=3)`. The arguments are those of `Cluster`."""
+        """Starts a cluster: `cluster = await raft_cluster(Accounts, nodes=3)`. It takes the arguments of `Cluster`."""
         log_dir = tempfile.mkdtemp(prefix="raft-cluster-")
         self._stack.callback(shutil.rmtree, log_dir, ignore_errors=True)
         return await self._stack.enter_async_context(Cluster(store, log_dir, nodes, **settings))

@@ -45,7 +45,7 @@ class Comparison:
         self._name = new.schemas[self._newest].name
         #: The value of `accept_code` for this pair.
         self.hash = new.code.pair_hash(old.code)
-        #: The problems that `accept_code` does not override, and those that it does.
+        #: The problems that `accept_code` does not override, and the ones that it does.
         self.of_schema = [*self._schemas(), *self._lost_migrations()]
         self.of_code = [*self._commands(), *self._activations()]
 

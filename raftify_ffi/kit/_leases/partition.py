@@ -42,7 +42,7 @@ class Partition:
     async def run(self, work: Work) -> None:
         """Calls `await work(item, token)` repeatedly for each item assigned to this process, until cancelled.
 
-        When processes join or leave, the items are rebalanced, and `work` is cancelled for those that move. Each
+        When processes join or leave, the items are rebalanced, and `work` is cancelled for each item that moves. Each
         item has a lock, so the new owner starts only after the old one has stopped. An exception from `work` ends
         the call and propagates.
         """
