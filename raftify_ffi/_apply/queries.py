@@ -23,10 +23,11 @@ from typing import Any
 from .._errors import Closed, RaftError, Refused
 from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode
-from .._model.call_format import name_of_call
 from .._model.store import contiguous_bytes
 from .._util.tracebacks import drop_tracebacks
 from .applier import Applier
+from .query import Query
+from .query_threads import QueryThreads
 from .replies import text_of
 from .scheduler import TURN_SECONDS
 
@@ -50,10 +51,17 @@ class Queries:
         #: equal query shares its result instead of building a copy.
         self._shared: dict[bytes, asyncio.Future[Any]] = {}
 
-    def put(self, token: int, data: bytes) -> None:
-        """Accepts a query from the library. It is answered immediately unless a store method is in progress."""
+    def put(self, token: int, data: bytes, *, more_follow: bool) -> None:
+        """Accepts a query from the library. `more_follow` says that further records have arrived with it.
+
+        It starts immediately, unless a store method is in progress, or it can share its trip to a thread with those.
+        """
         self._waiting[token] = data
-        if not self._called:
+        if self._called:
+            return
+        if more_follow and self._applier.scheduler.threads is not None:
+            self._serve_soon()
+        else:
             self._serve()
 
     def cancel(self, token: int) -> None:
@@ -66,6 +74,10 @@ class Queries:
         else:
             running.cancel()
 
+    def _serve_soon(self) -> None:
+        self._called = True
+        self._loop.call_soon(self._serve)
+
     def _serve(self, _: object = None) -> None:
         self._called = False
         scheduler, ends = self._applier.scheduler, time.monotonic() + TURN_SECONDS
@@ -76,23 +88,39 @@ class Queries:
                 self._called = scheduler.postpone(self._serve)
                 return
             elif time.monotonic() > ends:
-                self._called = True
-                self._loop.call_soon(self._serve)
+                self._serve_soon()
                 return
+            elif scheduler.threads is not None:
+                self._run_on(scheduler.threads)
             else:
                 self._begin(*self._waiting.popitem(last=False))
 
-    def _begin(self, token: int, data: bytes) -> None:
-        threads, query = self._applier.scheduler.threads, self._query
+    def _run_on(self, threads: QueryThreads) -> None:
+        """Passes all waiting queries to the threads."""
+        waiting, self._waiting = self._waiting, OrderedDict()
+        queries = []
+        for token, data in waiting.items():
+            answer = self._shared.get(data)
+            if answer is None or answer.done():
+                answer = self._shared[data] = self._loop.create_future()
+                queries.append(Query(self._query, "", data, answer))
+            self._running[token] = answer
+
         try:
-            if threads is None:
-                answer = self._applier.settings.query_context().run(query, data)
-            elif (answer := self._shared.get(data)) is None or answer.done():
-                answer = threads.run(partial(query, data), partial(name_of_call, data), ("", data))
-            if threads is not None and isinstance(answer, asyncio.Future):
-                self._running[token] = self._shared[data] = answer
-                answer.add_done_callback(partial(self._ended, token, data))
-            elif inspect.isawaitable(answer):
+            threads.run(queries)
+        finally:  # also after Ctrl-C
+            for token, data in waiting.items():
+                answer = self._running[token]
+                if answer.done():
+                    self._ended(token, data, answer)
+                else:
+                    answer.add_done_callback(partial(self._ended, token, data))
+
+    def _begin(self, token: int, data: bytes) -> None:
+        """Starts a query on the event loop."""
+        try:
+            answer = self._applier.settings.query_context().run(self._query, data)
+            if inspect.isawaitable(answer):
                 task = self._running[token] = self._loop.create_task(self._finish(token, answer))
                 task.add_done_callback(partial(self._task_ended, token, answer))
             else:

@@ -6,7 +6,7 @@ Queries are arbitrary Python code: they can take any amount of time, and cannot 
            └─► thread ─┬─► finishes within 5 ms, while the event loop blocks on it
                        └─► takes longer: the event loop continues, and gets the result later
 
-Queries from the same event loop iteration are sent to one thread together, because waking a thread costs more than most
+Queries that arrive together are sent to one thread together, because waking a thread costs more than most
 queries do. If one of them is slow, the rest move to other threads.
 
 Nothing is applied while a query runs, because it must see a consistent state. But commands wait only for a limited
@@ -22,16 +22,16 @@ import asyncio
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
-from contextvars import Context
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from .._errors import Closed, Refused
 from .._ffi.logs import NodeLog
 from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
 from .interpreter_settings import InterpreterSettings
+from .query import Query
 
 #: The advice included in messages about slow queries.
 SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
@@ -51,110 +51,18 @@ _MAX_TIMED_QUERY_BYTES: Final = 200
 _SLOW_QUERY_S: Final = 1.0
 #: The maximum number of threads. Further queries are queued.
 _MAX_THREADS: Final = 8
-#: Encoding a result makes several copies of it, so queries take turns at that. They hold the GIL meanwhile anyway. A
-#: result of this size keeps the turn until it has been delivered.
-_LARGE_RESULT_BYTES: Final = 1 << 20
-#: The event loop may be blocked or gone, so no query waits longer than this for its turn.
-_MAX_TURN_WAIT_S: Final = 5.0
-
-
-#: A query function. It calls its argument, if not None, once it has finished reading the state.
-Work = Callable[[Callable[[], None] | None], Any]
-#: A name and bytes that are equal for equivalent queries.
-Key = tuple[str, bytes]
-
-
-class GivenUp(Exception):
-    """The query took too long and was abandoned. Its result is discarded."""
-
-
-class Query:
-    """A query that runs on a thread, or waits for one."""
-
-    __slots__ = (
-        "_context",
-        "_has_seen_all",
-        "_lock",
-        "_work",
-        "begun",
-        "error",
-        "future",
-        "has_ended",
-        "has_turn",
-        "is_given_up",
-        "key",
-        "name",
-        "result",
-        "seconds",
-        "turn",
-    )  # fmt: skip
-
-    def __init__(self, work: Work, name: Callable[[], str], key: Key, context: Context) -> None:
-        self._work = work
-        self._context = context
-        #: Returns the name of the query for messages.
-        self.name = name
-        self.key = key
-        #: When it began, and how long it took.
-        self.begun = self.seconds = 0.0
-        self.result: Any = None
-        self.error: BaseException | None = None
-        self.has_ended = False
-        #: Receives the result if the query did not finish synchronously.
-        self.future: asyncio.Future[Any] | None = None
-        self._lock = threading.Lock()
-        self._has_seen_all = False
-        self.is_given_up = False
-        #: The lock for encoding a result, if it runs on a thread.
-        self.turn: threading.Lock | None = None
-        self.has_turn = False
-
-    def run(self) -> None:
-        """Runs the query. Called on the thread."""
-        self.begun = time.monotonic()
-        try:
-            self.result = self._context.run(self._work, self.has_seen_all)
-        except BaseException as error:
-            if not self.is_given_up:  # the traceback would keep the discarded result in a reference cycle
-                self.error = error
-        self.seconds = time.monotonic() - self.begun
-        if not (isinstance(self.result, bytes) and len(self.result) >= _LARGE_RESULT_BYTES):
-            self.end_turn()
-        self.has_ended = True
-
-    def end_turn(self) -> None:
-        if self.has_turn and self.turn is not None:
-            self.has_turn = False
-            self.turn.release()
-
-    def outcome(self) -> Any:
-        if self.error is not None:
-            raise self.error
-        return self.result
-
-    def has_seen_all(self) -> None:
-        """Marks the query as finished except for encoding its result. Called on the worker thread.
-
-        From here on it cannot be abandoned, because the state must not change while the codec reads it.
-        """
-        with self._lock:
-            if self.is_given_up:
-                raise GivenUp
-            self._has_seen_all = True
-        if self.turn is not None and not self.has_turn:
-            self.has_turn = self.turn.acquire(timeout=_MAX_TURN_WAIT_S)
-
-    def give_up(self) -> bool:
-        """Abandons the query so that commands can proceed. Returns False if it is already encoding its result."""
-        with self._lock:
-            self.is_given_up = not self._has_seen_all
-        return self.is_given_up
+#: The most queries that go to a thread together. Simple ones then finish well within `_BLOCKING_WAIT_S`.
+_MAX_BATCH_QUERIES: Final = 256
 
 
 class _Thread:
     """A worker thread that runs batches of queries, one query at a time."""
 
-    def __init__(self, ended: Callable[[_Thread, int], bool]) -> None:
+    def __init__(
+        self, settings: InterpreterSettings, turn: threading.Lock, ended: Callable[[_Thread, int], bool]
+    ) -> None:
+        self._settings = settings
+        self._turn = turn
         #: Called on the worker thread after a batch that the event loop stopped waiting for. Returns False if the loop
         #: is closed.
         self._ended = ended
@@ -178,7 +86,7 @@ class _Thread:
                 return
             while True:
                 try:
-                    line.popleft().run()
+                    line.popleft().run(self._settings.query_context(), self._turn)
                 except IndexError:
                     break
             self._done.release()
@@ -191,6 +99,11 @@ class _Thread:
         self._line, self.query, self.is_left = line, None, False
         self.number += 1
         self._begin.release()
+
+    @property
+    def runs_slow_query(self) -> bool:
+        """Whether it is in the middle of a query that the event loop has stopped waiting for."""
+        return self.query is not None and self.query.begun > 0 and not self.query.has_ended
 
     def has_ended(self, seconds: float = 0.0) -> bool:
         """Returns whether the batch finishes within `seconds`. Returns True only once per batch."""
@@ -209,16 +122,15 @@ class QueryThreads:
         self._settings = InterpreterSettings()
         self._loop = asyncio.get_running_loop()
         #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
-        self._quick: dict[Key, float] = {}
-        self._threads, self._encoding = 0, threading.Lock()
+        self._quick: dict[tuple[str, bytes], float] = {}
+        self._encoding = threading.Lock()
+        self._threads: list[_Thread] = []
         self._idle: list[_Thread] = []
         #: The abandoned queries that still occupy a thread, although they have had `patience` seconds to finish.
         self._lost: set[Query] = set()
         #: Queries waiting for a thread, and whether `_flush` is scheduled.
         self._line: deque[Query] = deque()
         self._is_due = False
-        #: Whether the last iteration had at most one query, which indicates a sequential caller.
-        self._one_by_one = True
         #: Queries that are reading the store concurrently with the event loop.
         self.reading: set[Query] = set()
         #: Resolved when `reading` becomes empty.
@@ -227,35 +139,53 @@ class QueryThreads:
 
     # ---- queries -----------------------------------------------------------------------------------------------------
 
-    def run(self, work: Work, name: Callable[[], str], key: Key) -> Any:
-        """Returns the result of `work`, or a future for it. Queries with the same `key` are equivalent.
+    def run(self, queries: Iterable[Query]) -> None:
+        """Runs the queries, and resolves their futures. Most have their outcome when this returns.
 
         Must not be called while a store method is in progress.
         """
         if self.is_stopped:
-            raise self._closed()
-        context = self._settings.query_context()
-        known = self._quick.get(key)
-        if known is not None and 0.0 <= (begun := time.monotonic()) - known < _REPEAT_WINDOW_S:
-            try:
-                return context.run(work, None)
-            finally:
-                took = time.monotonic() - begun
-                self._note(name, key, begun, took)
-                if took >= _LOOP_STALL_S:
-                    self._quick[key] = begun + _LOOP_BAN_S
-        query = Query(work, name, key, context)
-        if self._one_by_one and not (self._line or self._encoding.locked()) and (thread := self._free_thread()):
-            self._one_by_one = False
-            self._flush_soon()
-            self._hand_over(thread, [query])
-            if query.future is None:
-                return query.outcome()
-        else:
-            query.future = self._loop.create_future()
-            self._line.append(query)
-            self._flush_soon()
-        return query.future
+            for query in queries:
+                query.fail(self._closed())
+            return
+
+        begun = time.monotonic()
+        fast: deque[Query] = deque()
+        for query in queries:
+            last_fast = self._quick.get((query.method, query.data))
+            if last_fast is not None and 0.0 <= begun - last_fast < _REPEAT_WINDOW_S:
+                fast.append(query)
+            else:
+                self._line.append(query)
+
+        try:
+            while fast:
+                self._run_on_loop(fast[0])
+                fast.popleft()
+                if fast and time.monotonic() - begun > _BLOCKING_WAIT_S:
+                    break
+        finally:
+            if fast:  # the time is up, or Ctrl-C was pressed
+                self._line += fast
+                self._flush_soon()
+        if self._line and not self._is_due:
+            self._flush()
+
+    def _run_on_loop(self, query: Query) -> None:
+        if query.future.done():
+            return
+        query.begun = time.monotonic()
+        try:
+            query.result = self._settings.query_context().run(query.work, query.data, None)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            query.error = error
+        query.seconds = time.monotonic() - query.begun
+
+        self._settle(query)
+        if query.seconds >= _LOOP_STALL_S:
+            self._quick[query.method, query.data] = query.begun + _LOOP_BAN_S
 
     def _flush_soon(self) -> None:
         if not self._is_due:
@@ -263,60 +193,65 @@ class QueryThreads:
             self._loop.call_soon(self._flush)
 
     def _flush(self, _: object = None) -> None:
-        """Dispatches the queued queries to a thread."""
+        """Dispatches one batch of the queued queries to a thread."""
         self._is_due = False
-        if self._line and self._postpone(self._flush):
+        line = self._line
+        while line and line[0].future.done():
+            line.popleft()
+        if not line:
+            return
+        if self._postpone(self._flush):
             self._is_due = True
             return
         if self._encoding.locked():
             return  # they would wait for the turn anyway, and every further thread keeps the memory that it has freed
-        queries = [query for query in self._line if query.future is not None and not query.future.done()]
-        self._one_by_one = len(queries) <= 1
-        if queries and (thread := self._free_thread()):
-            # While a slow query is running, every other query gets its own thread.
-            count = 1 if self._works(thread) else len(queries)
-            self._line = deque(queries[count:])
-            if self._line:
-                self._flush_soon()
-            self._hand_over(thread, queries[:count])
-        elif queries and not self._threads:  # no thread could be started
-            self._line.clear()
-            for query in queries:
-                query.run()
+
+        if thread := self._free_thread():
+            # While a slow query is running, every other query gets its own thread, and the event loop does not block.
+            if any(other.runs_slow_query for other in self._threads):
+                self._hand_over(thread, self._take(1), 0.0)
+            else:
+                self._hand_over(thread, self._take(_MAX_BATCH_QUERIES), _BLOCKING_WAIT_S)
+        elif not self._threads:  # no thread could be started
+            for query in self._take(_MAX_BATCH_QUERIES):
+                query.run(self._settings.query_context())
                 self._settle(query)
-        elif queries and len(self._lost) == self._threads:
-            self._line.clear()
+        elif len(self._lost) == len(self._threads):
             text = (
-                f"node {self._log.node_id} has no free query thread, because {self._threads} abandoned queries are "
+                f"node {self._log.node_id} has no free query thread, because {len(self._lost)} abandoned queries are "
                 "still running; use another node, or restart this one"
             )
-            for query in queries:
-                _fail(query.future, Refused(text, code="raftify.given_up", committed=False))
+            for query in self._take(len(line)):
+                query.fail(Refused(text, code="raftify.given_up", committed=False))
+
+    def _take(self, count: int) -> list[Query]:
+        """Removes up to `count` queries from the line, and returns those whose callers still wait."""
+        line = self._line
+        if len(line) > count:
+            self._flush_soon()
+        return [query for _ in range(min(count, len(line))) if not (query := line.popleft()).future.done()]
 
     def _free_thread(self) -> _Thread | None:
         if self._idle:
             return self._idle.pop()
-        if self._threads == _MAX_THREADS:
+        if len(self._threads) == _MAX_THREADS:
             return None
         try:
-            thread = _Thread(partial(tell, self._loop, self._ended))
+            thread = _Thread(self._settings, self._encoding, partial(tell, self._loop, self._ended))
         except RuntimeError:  # the system is out of threads
             return None
-        self._threads += 1
+        self._threads.append(thread)
         return thread
 
-    def _hand_over(self, thread: _Thread, queries: list[Query]) -> None:
-        """Passes queries to the thread, and waits briefly for it to finish."""
+    def _hand_over(self, thread: _Thread, queries: list[Query], seconds: float) -> None:
+        """Passes queries to the thread, and waits up to `seconds` for it to finish."""
         line = deque(queries)
-        for query in queries:
-            query.turn = self._encoding
-        # Do not block the event loop while another thread is busy.
-        turn = 0.0 if self._works(thread) else _BLOCKING_WAIT_S
         thread.begin(line)
+
         ended = False
         back: set[Query] = set()
         try:
-            ended = thread.has_ended(turn)
+            ended = thread.has_ended(seconds)
         finally:  # also after Ctrl-C
             if not ended:
                 thread.is_left = True
@@ -328,18 +263,11 @@ class QueryThreads:
             for query in queries:
                 if query.has_ended:
                     self._settle(query)
-                    continue
-                if query.future is None:
-                    query.future = self._loop.create_future()
-                if query not in back:
+                elif query not in back:
                     thread.query = query
                     self.reading.add(query)
                     # Once its caller stops waiting for the query, commands need not wait for it either.
                     query.future.add_done_callback(partial(self._caller_left, query))
-
-    def _works(self, but: _Thread | None = None) -> bool:
-        """Returns whether any thread other than `but` is running a query."""
-        return self._threads - len(self._idle) > (but is not None)
 
     def _taken_back(self, line: deque[Query], first: Query) -> set[Query]:
         """Requeues and returns the queries that the thread has not started, except for the first."""
@@ -373,36 +301,31 @@ class QueryThreads:
         self._free()
 
     def _settle(self, query: Query) -> None:
-        """Records a finished query and resolves its future, if it has one."""
-        self._note(query.name, query.key, query.begun, query.seconds)
-        future, error = query.future, query.error
+        """Resolves the future of a finished query, and records how long it took."""
         if query.has_turn:  # two iterations later, the future's callbacks have delivered the result
             self._loop.call_soon(self._loop.call_soon, self._delivered, query)
-        if future is None or future.done():
-            return
-        if error is None:
-            future.set_result(query.result)
-        else:
-            # A future cannot hold `StopIteration`.
-            _fail(future, RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
+        if query.error is not None:
+            query.fail(query.error)
+        elif not query.future.done():
+            query.future.set_result(query.result)
+
+        key = query.method, query.data
+        is_banned = self._quick.get(key, 0.0) > query.begun
+        if not is_banned:
+            if query.seconds < _FAST_QUERY_S and len(query.data) <= _MAX_TIMED_QUERY_BYTES:
+                if len(self._quick) >= _MAX_TIMED_QUERIES:
+                    self._quick.clear()
+                self._quick[key] = query.begun
+            else:
+                self._quick.pop(key, None)
+        if query.seconds >= _SLOW_QUERY_S:
+            self._log.warning("the query %s took %.1f s; %s", query.name, query.seconds, SLOW_QUERY_ADVICE)
 
     def _delivered(self, query: Query) -> None:
-        if self._threads > 1:
+        if len(self._threads) > 1:
             release_free_memory()
         query.end_turn()
         self._flush_soon()
-
-    def _note(self, name: Callable[[], str], key: Key, begun: float, seconds: float) -> None:
-        """Records how long a query took."""
-        if self._quick.get(key, begun) <= begun:
-            if seconds < _FAST_QUERY_S and len(key[1]) <= _MAX_TIMED_QUERY_BYTES:
-                if len(self._quick) >= _MAX_TIMED_QUERIES:
-                    self._quick.clear()
-                self._quick[key] = begun
-            else:
-                self._quick.pop(key, None)
-        if seconds >= _SLOW_QUERY_S:
-            self._log.warning("the query %s took %.1f s; %s", name(), seconds, SLOW_QUERY_ADVICE)
 
     # ---- commands ----------------------------------------------------------------------------------------------------
 
@@ -442,12 +365,12 @@ class QueryThreads:
         for query in list(self.reading):
             if self._give_up(query):
                 self._count_as_lost(query)
-                name = query.name()
+                name = query.name
                 message = "commands waited %.1f s for the query %s, so it was abandoned; %s"
                 self._log.warning(message, self._patience, name, SLOW_QUERY_ADVICE)
                 node_id = self._log.node_id
                 text = f"{name} was abandoned, because it blocked commands on node {node_id}; {SLOW_QUERY_ADVICE}"
-                _fail(query.future, Refused(text, code="raftify.given_up", committed=False))
+                query.fail(Refused(text, code="raftify.given_up", committed=False))
 
     # ---- shutdown ----------------------------------------------------------------------------------------------------
 
@@ -457,7 +380,7 @@ class QueryThreads:
     def stop(self) -> None:
         """Stops the threads and stops waiting for queries. A busy thread exits when its query finishes."""
         for query in [*self._line, *self.reading]:
-            _fail(query.future, self._closed())
+            query.fail(self._closed())
         self._line.clear()
         self.reading.clear()
         self._free()
@@ -468,9 +391,3 @@ class QueryThreads:
         self.is_stopped = True
         while self._idle:
             self._idle.pop().begin(None)
-
-
-def _fail(future: asyncio.Future[Any] | None, error: BaseException) -> None:
-    if future is not None and not future.done():
-        future.set_exception(error)
-        future.exception()  # mark it as retrieved, since the caller may be gone

@@ -10,7 +10,7 @@ own paths (`proposals.py`, `reads.py`). Calls from other event loops are monitor
 
 Invariants:
 
-- Every record taken from the queue is stored in `_records` before any is handled, so an exception loses none.
+- Every record taken from the queue is stored in `records` before any is handled, so an exception loses none.
 - The runtime and the queue are freed after everything that uses them.
 - A node or client that will use the bridge calls `register` before any other code runs. Exactly one thread shuts the
   bridge down, on whichever comes first: the last user leaves, the event loop is found closed, or the process exits.
@@ -58,7 +58,8 @@ class Bridge:
         self._ending = RLock()
 
         # Incoming records and their recipients.
-        self._records: deque[Record] = deque()
+        #: The records that have been taken from the queue, and not yet delivered.
+        self.records: deque[Record] = deque()
         self.waiters = Waiters(loop)
         self.sources = Sources(loop)
         self._others = OtherLoops(loop, self._look)
@@ -79,12 +80,12 @@ class Bridge:
     def _on_readable(self) -> None:
         if self.closed or self._pid != os.getpid():
             return
-        self.queue.take(self._records, self.waiters.pending)
+        self.queue.take(self.records, self.waiters.pending)
         self._dispatch()
 
     def _dispatch(self) -> None:
         """Delivers the records to their recipients. After an exception such as Ctrl-C, the rest follow later."""
-        records = self._records
+        records = self.records
         waiters = self.waiters
         try:
             while records:

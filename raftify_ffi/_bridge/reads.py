@@ -10,30 +10,33 @@ in a later loop iteration.
 from __future__ import annotations
 
 import asyncio
+import time
 
 from .._errors import RaftError, plain_copy
 from .._ffi.node import NativeNode
 from .completions import TOKENS, Waiters
 
 
-class _Shared:
-    """Acts as the future of one request, and forwards its outcome to all the reads that share it."""
+class Barrier:
+    """One request, and the reads that share it. It acts as the request's future, and forwards the outcome to theirs."""
 
-    __slots__ = ("_futures",)
+    __slots__ = ("futures", "submitted_at")
 
-    def __init__(self, futures: list[asyncio.Future[None]]) -> None:
-        self._futures = futures
+    def __init__(self) -> None:
+        self.futures: list[asyncio.Future[None]] = []
+        #: The `time.monotonic()` from which its timeout counts.
+        self.submitted_at = 0.0
 
     def done(self) -> bool:
         return False
 
     def set_result(self, _: bytes) -> None:
-        for future in self._futures:
+        for future in self.futures:
             if not future.done():
                 future.set_result(None)
 
     def set_exception(self, error: BaseException) -> None:
-        for future in self._futures:
+        for future in self.futures:
             if not future.done():
                 future.set_exception(plain_copy(error) if isinstance(error, RaftError) else error)
 
@@ -44,47 +47,60 @@ class Readers:
     If a caller reads sequentially, each read is submitted immediately.
     """
 
-    __slots__ = ("_is_sequential", "_loop", "_node", "_waiters", "_waiting")
+    __slots__ = ("_is_sequential", "_loop", "_node", "_reads", "_waiters", "_waiting")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, waiters: Waiters, node: NativeNode) -> None:
         self._loop = loop
         self._waiters = waiters
         self._node = node
-        #: Queued reads, by timeout. A flush is scheduled whenever this is not empty.
-        self._waiting: dict[int, list[asyncio.Future[None]]] = {}
+        #: The barriers that have not been submitted, by timeout. A flush is scheduled whenever this is not empty.
+        self._waiting: dict[int, Barrier] = {}
+        #: The number of reads that share them.
+        self._reads = 0
         #: Whether the last iteration had a single read and nothing else pending, which indicates a sequential caller.
         self._is_sequential = False
 
     def put(self, timeout_ms: int) -> asyncio.Future[None]:
         """Returns a future that resolves once this node has applied everything acknowledged before this call."""
         future: asyncio.Future[None] = self._loop.create_future()
-        if self._waiting:
-            self._waiting.setdefault(timeout_ms, []).append(future)
-        elif self._is_sequential and not len(self._waiters):
-            self._ask([future], timeout_ms)
-        else:
-            self._loop.call_soon(self._flush)
-            self._waiting[timeout_ms] = [future]
+        self.next_barrier(timeout_ms).futures.append(future)
         return future
 
-    def _flush(self) -> None:
-        waiting, self._waiting = self._waiting, {}
-        self._is_sequential = [len(futures) for futures in waiting.values()] == [1] and not len(self._waiters)
-        for timeout_ms, futures in waiting.items():
-            # Skip cancelled reads.
-            left = [future for future in futures if not future.done()]
-            if left:
-                self._ask(left, timeout_ms)
+    def next_barrier(self, timeout_ms: int) -> Barrier:
+        """Returns the barrier for a read that starts now. Add a future to it before the next `await`."""
+        barrier = self._waiting.get(timeout_ms)
+        if barrier is not None:
+            self._reads += 1
+            return barrier
 
-    def _ask(self, futures: list[asyncio.Future[None]], timeout_ms: int) -> None:
-        asked = _Shared(futures)
+        barrier = Barrier()
+        if not self._waiting:
+            if self._is_sequential and not len(self._waiters):
+                self._submit(barrier, timeout_ms)
+                return barrier
+            self._loop.call_soon(self._flush)
+        self._waiting[timeout_ms] = barrier
+        self._reads += 1
+        return barrier
+
+    def _flush(self) -> None:
+        waiting = self._waiting
+        self._is_sequential = self._reads == 1 and not len(self._waiters)
+        self._waiting = {}
+        self._reads = 0
+        for timeout_ms, barrier in waiting.items():
+            if not all(future.cancelled() for future in barrier.futures):
+                self._submit(barrier, timeout_ms)
+
+    def _submit(self, barrier: Barrier, timeout_ms: int) -> None:
+        barrier.submitted_at = time.monotonic()
         pending = self._waiters.pending
         token = TOKENS.one()
-        pending[token] = asked
+        pending[token] = barrier
         try:
             self._node.read(token, timeout_ms)
         except BaseException as error:
             pending.pop(token, None)
-            self._loop.call_soon(asked.set_exception, error)
+            self._loop.call_soon(barrier.set_exception, error)
             if not isinstance(error, Exception):
                 raise

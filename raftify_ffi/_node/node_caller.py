@@ -9,12 +9,13 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
 
 import msgspec
 
-from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
+from .._apply.query import Work
 from .._bridge.proposals import Outbox
 from .._calls.call_marks import LATEST
 from .._calls.caller import Caller
@@ -22,10 +23,10 @@ from .._calls.routes import Route, Routes, suffix_of
 from .._errors import Closed, FormatTooNew, InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer
 from .._ffi.node import NativeNode, NodeRequest
-from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from .._model.address import local_address
 from .._model.config import Config
-from .._model.reentrancy import refuse_inside_store
+from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
@@ -35,9 +36,11 @@ from .._replicated.machine import Machine
 from .._replicated.methods import Command, Method, Query
 from .._replicated.part_paths import PartMethod
 from .._replicated.queries import answer_local_query
+from .._replicated.replicated import Interface
 from .._replicated.signature import Signature
 from .._replicated.versions.history import refused
 from .._replicated.versions.results import check_older_caller, result_reader
+from .local_queries import LocalQueries
 from .read import Read
 from .running import RunningNode
 from .wait_reason import awaited
@@ -46,6 +49,17 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _SNAPSHOT_TIMEOUT_S: Final = 600.0
+
+
+@dataclass(frozen=True, slots=True)
+class _QueryRoute:
+    """What the calls of one query have in common while one class version is active."""
+
+    interface: Interface
+    work: Work
+    name: str
+    write: Callable[[tuple[Any, ...], dict[str, Any]], bytes]
+    result: Callable[[bytes], Any]
 
 
 class NodeCaller(Caller):
@@ -59,6 +73,7 @@ class NodeCaller(Caller):
         #: The machine that keeps the state if the store derives from `Replicated`.
         self.machine = machine
         self.running: RunningNode | None = None
+        self._local_queries: LocalQueries | None = None
         #: Whether `close` has been called.
         self.is_closed = False
 
@@ -233,60 +248,44 @@ class NodeCaller(Caller):
         timeout: Timeout,
         path: Path | None,
     ) -> T:
-        machine = self._class_machine()
+        if inside_store():
+            refuse_inside_store("call()")
+        machine = self.machine or self._class_machine()
         if not machine.has_begun:
             _, timeout = await self._with_state(timeout)
+
         while True:
-            interface = machine.interface
-            signature: Signature | PartMethod
-            if path is None:
-                signature, _ = machine.called.get(method) or _look_up(machine, method)
-            else:
-                signature, _ = path.method_on(machine, method)
+            route = machine.query_routes.get(method if path is None else (method, path.data))
+            if route is None:
+                route = _query_route(machine, method, path)
             try:
-                data = signature.write(arguments, named)
+                data = route.write(arguments, named)
             except InvalidArgument as error:
-                raise with_active_version(error, interface, max(machine.interfaces)) from None
-            ask = partial(answer_local_query, machine, interface, signature, data)
-            # There is no answer if another version has become active meanwhile.
-            if (answer := await self._run_query(ask, (signature.where, data), timeout)) is not None:
-                active = signature.signature if isinstance(signature, PartMethod) else signature
-                try:
-                    return result_reader(method, active, interface.version)(answer)  # type: ignore[no-any-return]
-                except msgspec.DecodeError as error:
-                    raise RaftError(f"the result does not match {method!r} ({error}); call {active.where}") from None
+                raise with_active_version(error, route.interface, max(machine.interfaces)) from None
 
-    async def _run_query(self, ask: Work, key: tuple[str, bytes], timeout: Timeout) -> bytes | None:
-        """Runs a query on this member, once all previously acknowledged writes are applied. `key` holds the query's
-        name and arguments.
-        """
+            answer = await self._run_query(route, data, timeout)
+            if answer is None:
+                continue  # another version has become active meanwhile
+            try:
+                return route.result(answer)  # type: ignore[no-any-return]
+            except msgspec.DecodeError as error:
+                raise RaftError(f"the result does not match {method!r} ({error}); call {route.name}") from None
+
+    def _run_query(self, route: _QueryRoute, data: bytes, timeout: Timeout) -> Awaitable[bytes | None]:
+        """Runs a query on this member, once all previously acknowledged writes are applied."""
+        queries = self._local_queries
+        if queries is None or queries.node is not self.running or asyncio._get_running_loop() is not queries.node.home:
+            return self._run_query_at_home(route, data, timeout)
+        return queries.put(route.work, route.name, data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+
+    async def _run_query_at_home(self, route: _QueryRoute, data: bytes, timeout: Timeout) -> bytes | None:
+        """Waits for the node to open, and moves to its event loop."""
         node, timeout = await self.opened(timeout)
-        limit, begun = seconds(timeout, node.request_timeout), time.monotonic()
         if asyncio.get_running_loop() is not node.home:
-            return await node.bridge.at_home(self._run_query(ask, key, timeout), limit)
-        await self.read(None, timeout)
-        assert node.applier is not None and node.applier.scheduler.threads is not None
-        answer = node.applier.scheduler.threads.run(ask, lambda: key[0], key)
-        if type(answer) is bytes or not asyncio.isfuture(answer):
-            return answer
-        if limit is None:
-            return await answer  # type: ignore[no-any-return]
-
-        def end() -> None:
-            if not answer.done():
-                answer.set_exception(
-                    RaftTimeout(
-                        f"{key[0]} did not finish within {limit:g} s on {node.name}; {SLOW_QUERY_ADVICE}",
-                        committed=False,
-                    )
-                )
-
-        # `asyncio.wait_for` would cost as much as a typical query.
-        timer = node.home.call_later(max(0.0, begun + limit - time.monotonic()), end)
-        try:
-            return await answer  # type: ignore[no-any-return]
-        finally:
-            timer.cancel()
+            return await node.bridge.at_home(self._run_query_at_home(route, data, timeout), self.limit(timeout))
+        if self._local_queries is None or self._local_queries.node is not node:
+            self._local_queries = LocalQueries(node)
+        return await self._run_query(route, data, timeout)
 
 
 async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) -> Timeout:
@@ -324,6 +323,21 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
             waiting.cancel()
         await asyncio.gather(serves, return_exceptions=True)
     return remaining(limit, since)
+
+
+def _query_route(machine: Machine, query: Query[Any, Any, Any], path: Path | None) -> _QueryRoute:
+    """Looks up a query in the active version, and keeps the route for later calls."""
+    # Another thread may activate a version meanwhile. It replaces the cache after the interface.
+    routes = machine.query_routes
+    interface = machine.interface
+    method, _ = _look_up(machine, query) if path is None else path.method_on(machine, query)
+    signature = method.signature if isinstance(method, PartMethod) else method
+    result = result_reader(query, signature, interface.version)
+
+    work = partial(answer_local_query, machine, interface, method)
+    route = _QueryRoute(interface, work, signature.where, signature.write, result)
+    routes.keep(query if path is None else (query, path.data), route, len(suffix_of(path)))
+    return route
 
 
 def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature, bytes | None]:
@@ -369,5 +383,4 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
             interface.version,
         ).of_the_library()
     check_older_caller(method, signature, interface)
-    machine.called[method] = signature, beginning
     return signature, beginning

@@ -29,6 +29,22 @@ def run_reader(read: Callable[[Any], T], store: object) -> T:
     return value  # type: ignore[no-any-return]
 
 
+def damaged_store_error(node: RunningNode, fault: BaseException) -> MachineFailed:
+    error = MachineFailed(
+        f"{node.name}: the store cannot be read, because one of its methods failed partway: {text_of(fault)}"
+    )
+    error.__cause__ = fault
+    return error
+
+
+def busy_store_error(node: RunningNode, limit: float | None) -> RaftTimeout:
+    return RaftTimeout(
+        f"{node.name}: all acknowledged commands are applied, but the read is waiting for a later apply that did not "
+        f"finish within {limit:g} s",
+        retryable=True,
+    )
+
+
 class Read(Call[T], Generic[S, T]):
     """A linearizable read that has not started yet.
 
@@ -71,21 +87,14 @@ class Read(Call[T], Generic[S, T]):
         if applier.scheduler.busy:
             yield from self._quiet(node, applier, begun).__await__()
         if applier.fault is not None:
-            raise MachineFailed(
-                f"{node.name}: the store cannot be read, because one of its methods failed partway: "
-                f"{text_of(applier.fault)}"
-            ) from applier.fault
+            raise damaged_store_error(node, applier.fault)
         return run_reader(self._read, self._store()) if self._read is not None else None  # type: ignore[return-value]
 
     async def _quiet(self, node: RunningNode, applier: Applier, begun: float) -> None:
         """Waits until the `apply` in progress has finished, or raises at the deadline."""
         limit = seconds(self._timeout, node.request_timeout)
         if not await applier.scheduler.quiet(None if limit is None else begun + limit - monotonic()):
-            raise RaftTimeout(
-                f"{node.name}: all acknowledged commands are applied, but the read is waiting for a later apply that "
-                f"did not finish within {limit:g} s",
-                retryable=True,
-            )
+            raise busy_store_error(node, limit)
 
     async def _elsewhere(self, node: RunningNode, timeout: Timeout) -> T:
         """Runs the read on the node's home loop, where the store lives, on behalf of another event

@@ -201,7 +201,7 @@ class StoreHost:
             is_watch = record.count != 0
             if is_watch and self.store.watched is not None:
                 self.store.watched.add(record.token, record.data)
-            self._queries.put(record.token, record.data)
+            self._queries.put(record.token, record.data, more_follow=bool(self._node.bridge.records))
         elif record.kind == EVENT_QUERY_CANCELLED:
             self._queries.cancel(record.token)
         elif record.kind == EVENT_SNAPSHOT:

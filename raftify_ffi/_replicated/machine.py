@@ -44,7 +44,6 @@ from .formats import (
     NEWEST_FORMAT,
     REFUSED_SUBCLASS_FORMAT,
 )
-from .methods import Method
 from .part_paths import PartMethod, Recent, ResolvedPath
 from .queries import answer_query
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
@@ -158,9 +157,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
         self.limits = Limits(self.size.accounts, self.size)
         self.use_plan(AMPLE_PLAN)
-        #: Caches the signature and call prefix (None for a query) of each method called on this node, for the active
-        #: version.
-        self.called: dict[Method[Any, Any, Any], tuple[Signature, bytes | None]] = {}
+        #: Caches the queries that this process has recently called, for the active version.
+        self.query_routes = Recent()
         #: Caches the recently called methods of parts, whether they were called on this node or through the log.
         self.part_methods = Recent()
         #: Whether this node has received the cluster's state.
@@ -448,8 +446,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
         self._dispatcher = Dispatcher(interface, self.versions, self._moment, self.part_methods)
-        self.called.clear()
         self.part_methods.clear()
+        self.query_routes = Recent()
         self.watched.forget()
         self.limits.eviction.forget_sweeps()
         self._digests.abandon_pass()

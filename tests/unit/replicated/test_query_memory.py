@@ -18,7 +18,8 @@ from msgspec import msgpack
 from polling import until
 
 from raftify_ffi import Refused, Replicated, command, query
-from raftify_ffi._apply.query_threads import Query, QueryThreads
+from raftify_ffi._apply.query import Query
+from raftify_ffi._apply.query_threads import QueryThreads
 from raftify_ffi._capacity import admission
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._ffi.logs import NodeLog
@@ -189,17 +190,17 @@ def test_overwriting_a_value_makes_three_copies_of_it(machine: Machine) -> None:
 
 
 @pytest.mark.usefixtures("no_collections")
-def test_an_abandoned_query_frees_its_result() -> None:
+async def test_an_abandoned_query_frees_its_result() -> None:
     results = weakref.WeakSet[threading.Event]()
 
-    def work(ended: Any) -> None:
+    def work(_: bytes, ended: Any) -> None:
         results.add(result := threading.Event())
         ended()
         del result
 
-    abandoned = Query(work, str, ("", b""), Context())
+    abandoned = Query(work, "", b"", asyncio.Future())
     assert abandoned.give_up()
-    abandoned.run()
+    abandoned.run(Context())
     assert (abandoned.has_ended, len(results)) == (True, 0)
 
 
@@ -213,18 +214,19 @@ def test_a_rejection_does_not_refer_to_its_batch(machine: Machine) -> None:
 async def test_queries_wait_without_a_thread_while_a_large_result_is_encoded() -> None:
     threads, finish, used = QueryThreads(60, lambda _: False, NodeLog(1)), threading.Event(), []
 
-    def work(ended: Any) -> bytes:
+    def work(_: bytes, ended: Any) -> bytes:
         ended()
         used.append(threading.get_ident())
         assert finish.wait(60)
         return bytes(2 * MIB)
 
-    results = [threads.run(work, str, ("", b"first"))]
+    first, *others = queries = [Query(work, "", b"%d" % number, asyncio.Future()) for number in range(8)]
+    threads.run([first])
     await until(lambda: used)
-    results += [threads.run(work, str, ("", b"%d" % number)) for number in range(7)]
+    threads.run(others)
     await until(lambda: not threads._is_due)
-    assert (len(used), threads._threads) == (1, 1)
+    assert (len(used), len(threads._threads)) == (1, 1)
     finish.set()
-    assert await asyncio.gather(*results) == [bytes(2 * MIB)] * 8
+    assert await asyncio.gather(*(query.future for query in queries)) == [bytes(2 * MIB)] * 8
     threads.stop()
     threads.end_threads()

@@ -1,0 +1,96 @@
+"""`Query`: one run of a replicated class's query, which a worker thread and the event loop share."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextvars import Context
+from time import monotonic
+from typing import Any, Final
+
+from msgspec import Struct, field
+
+from .._model.call_format import name_of_call
+
+#: Encoding a result makes several copies of it, so queries take turns at that. They hold the GIL meanwhile anyway. A
+#: result of this size keeps the turn until it has been delivered.
+_LARGE_RESULT_BYTES: Final = 1 << 20
+#: The event loop may be blocked or gone, so no query waits longer than this for its turn.
+_MAX_TURN_WAIT_S: Final = 5.0
+
+#: Runs an encoded query. It calls its second argument, if not None, once it has finished reading the state.
+Work = Callable[[bytes, Callable[[], None] | None], bytes | None]
+
+
+class GivenUp(Exception):
+    """The query took too long and was abandoned. Its result is discarded."""
+
+
+class Query(Struct, eq=False):
+    """A query that runs, or waits for its turn."""
+
+    work: Work
+    #: The method's name and its encoded arguments, or `""` and the whole encoded call.
+    method: str
+    data: bytes
+    #: Receives the outcome. Cancelling it drops or abandons the query.
+    future: asyncio.Future[Any]
+
+    #: The lock for encoding a result, if it runs on a thread.
+    _turn: threading.Lock | None = None
+    has_turn: bool = False
+    #: When it began, and how long it took.
+    begun: float = 0.0
+    seconds: float = 0.0
+    result: bytes | None = None
+    error: BaseException | None = None
+    has_ended: bool = False
+    is_given_up: bool = False
+    #: The thread acquires this to encode the result, or the event loop to abandon the query. It is never released, so only
+    #: one of them succeeds.
+    _claim: threading.Lock = field(default_factory=threading.Lock)
+
+    @property
+    def name(self) -> str:
+        return self.method or name_of_call(self.data)
+
+    def run(self, context: Context, turn: threading.Lock | None = None) -> None:
+        """Runs the query. Called on the thread."""
+        self._turn = turn
+        self.begun = monotonic()
+        try:
+            self.result = context.run(self.work, self.data, self._begin_encoding)
+        except BaseException as error:
+            if not self.is_given_up:  # the traceback would keep the discarded result in a reference cycle
+                self.error = error
+        self.seconds = monotonic() - self.begun
+        if self.result is None or len(self.result) < _LARGE_RESULT_BYTES:
+            self.end_turn()
+        self.has_ended = True
+
+    def _begin_encoding(self) -> None:
+        """From here on the query cannot be abandoned, because the state must not change while the codec reads it."""
+        if not self._claim.acquire(False):
+            self.is_given_up = True
+            raise GivenUp
+        if self._turn is not None:
+            self.has_turn = self._turn.acquire(True, _MAX_TURN_WAIT_S)
+
+    def end_turn(self) -> None:
+        if self.has_turn and self._turn is not None:
+            self.has_turn = False
+            self._turn.release()
+
+    def give_up(self) -> bool:
+        """Abandons the query so that commands can proceed. Returns False if it is already encoding its result."""
+        if self._claim.acquire(False):
+            self.is_given_up = True
+        return self.is_given_up
+
+    def fail(self, error: BaseException) -> None:
+        """Passes an error to the caller, unless it has an outcome. Called on the event loop."""
+        if not self.future.done():
+            # A future cannot hold `StopIteration`.
+            self.future.set_exception(RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
+            self.future.exception()  # mark it as retrieved, since the caller may be gone

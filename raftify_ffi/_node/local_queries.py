@@ -1,0 +1,99 @@
+"""Runs the typed queries of a node's own process in batches.
+
+The queries that share a read barrier also share its wake-up, its deadline and one trip to a worker thread. Each caller
+waits for a single future.
+
+Invariant: a query joins a batch only while its barrier could still confirm a new read (`Readers.next_barrier`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextvars import Context
+from functools import partial
+
+from .._apply.query import Query, Work
+from .._apply.query_threads import SLOW_QUERY_ADVICE
+from .._bridge.reads import Barrier
+from .._errors import RaftError, RaftTimeout, plain_copy
+from .._ffi.timeouts import span
+from .read import busy_store_error, damaged_store_error
+from .running import RunningNode
+
+
+class LocalQueries:
+    """Collects the queries of one open node. Used on its home loop only."""
+
+    def __init__(self, node: RunningNode) -> None:
+        self.node = node
+        self._readers = node.readers or node.open_readers()
+        assert node.applier is not None
+        self._applier = node.applier
+        #: The queries that wait for each barrier.
+        self._waiting: dict[Barrier, list[Query]] = {}
+
+    def put(self, work: Work, method: str, data: bytes, timeout_ms: int) -> asyncio.Future[bytes | None]:
+        """Returns a future for the result of `work`, which runs once all previously acknowledged writes are applied."""
+        loop = self.node.home
+        barrier = self._readers.next_barrier(timeout_ms)
+        queries = self._waiting.get(barrier)
+        if queries is None:
+            passed: asyncio.Future[None] = loop.create_future()
+            limit = span(timeout_ms, self.node.request_timeout)
+            # The other queries must not see the context variables of this caller.
+            passed.add_done_callback(partial(self._barrier_ended, barrier, limit), context=Context())
+            barrier.futures.append(passed)
+            queries = self._waiting[barrier] = []
+
+        future: asyncio.Future[bytes | None] = loop.create_future()
+        queries.append(Query(work, method, data, future))
+        return future
+
+    def _barrier_ended(self, barrier: Barrier, limit: float | None, passed: asyncio.Future[None]) -> None:
+        queries = self._waiting.pop(barrier)
+        if (error := passed.exception()) is not None:
+            for query in queries:
+                query.fail(plain_copy(error) if isinstance(error, RaftError) else error)
+            return
+
+        try:
+            self._run(queries)
+        finally:  # also after Ctrl-C
+            unfinished = [query for query in queries if not query.future.done()]
+            if unfinished and limit is not None:
+                self._set_deadline(unfinished, barrier.submitted_at, limit)
+
+    def _run(self, queries: list[Query], _: object = None) -> None:
+        scheduler = self._applier.scheduler
+        if scheduler.busy:
+            scheduler.postpone(partial(self._run, queries))
+        elif (fault := self._applier.fault) is not None:
+            for query in queries:
+                query.fail(damaged_store_error(self.node, fault))
+        else:
+            assert scheduler.threads is not None
+            scheduler.threads.run(queries)
+
+    def _set_deadline(self, queries: list[Query], begun: float, limit: float) -> None:
+        """Starts one timer for all the queries. It keeps none of their results in memory."""
+        unfinished = {query.future: query for query in queries}
+
+        def expire() -> None:
+            for query in unfinished.values():
+                query.fail(self._timeout_error(query, limit))
+
+        def finished(future: asyncio.Future[bytes | None]) -> None:
+            del unfinished[future]
+            if not unfinished:
+                timer.cancel()
+
+        timer = self.node.home.call_later(begun + limit - time.monotonic(), expire)
+        for future in unfinished:
+            future.add_done_callback(finished)
+
+    def _timeout_error(self, query: Query, limit: float) -> RaftTimeout:
+        if self._applier.scheduler.busy and not query.begun:
+            return busy_store_error(self.node, limit)
+        text = f"{query.name} did not finish within {limit:g} s on {self.node.name}; {SLOW_QUERY_ADVICE}"
+        return RaftTimeout(text, committed=False)
