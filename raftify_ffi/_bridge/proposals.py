@@ -1,7 +1,7 @@
 """Batches proposals and submits them to the library.
 
-Proposals made in the same event loop iteration are submitted in one call. If a caller proposes commands sequentially,
-each is submitted immediately.
+Proposals made in the same event loop iteration are submitted together, in batches of a limited size. If a caller proposes
+commands sequentially, each is submitted immediately.
 
 Each node and client has one outbox per calling event loop, plus a second one for at-most-once commands
 (`raftify_propose_in_session`), which the library retries after the leader is lost. A proposal that is cancelled before
@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 
 #: The maximum number of bytes to concatenate for one call. Beyond this, copying costs more than it saves.
 _MAX_JOINED_BYTES: Final = 4 << 20
+#: This many proposals are submitted without waiting for the end of the iteration. The cluster then replicates them while
+#: the event loop runs the other callers. Smaller batches would cost more in syncs and wake-ups than they gain.
+_FULL_BATCH_PROPOSALS: Final = 128
 _IS_CANCELLED: Final = methodcaller("cancelled")
 
 #: A queued proposal: (timeout in ms, future, command), or (timeout in ms, batch, commands) for `propose_many`. It is a
@@ -103,6 +106,8 @@ class Outbox:
                 return future
             self._loop.call_soon(self.flush)
         self._waiting.append((timeout_ms, future, command))
+        if len(self._waiting) >= _FULL_BATCH_PROPOSALS:
+            self.flush()
         return future
 
     def put_all(self, commands: Sequence[bytes], timeout_ms: int) -> Batch:

@@ -229,4 +229,4 @@ class StateSize:
         if not room and not self.is_enforced:
             self._steps_per_byte = 0  # the node is already warning
         #: Smaller changes of the estimate are not worth a call to the engine.
-        self._resolution = 1 + min(room, self._measured) // 256
+        self._resolution = 1 + min(room // 256, self._measured // 16)
