@@ -17,6 +17,7 @@ import shutil
 import statistics
 import sys
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from builds import require_optimised_build
@@ -29,19 +30,37 @@ WORK = [Cell(128, 1), Cell(128, 16), Cell(128, 64), Cell(128, 256), Cell(128, 10
 DEFAULT = ["hraft-wal", "python-call", "python", "c", "pysyncobj"]
 #: The folder with the client's program, for the drivers that have one.
 CLIENTS = {"python": HERE / "variants" / "python-client", "python-call": HERE / "variants" / "python-call-client"}
+#: The drivers that can look up a key with a linearizable read: the names of those rows, and their commands.
+LOOKUPS = {
+    "hraft-wal": {"VerifyLeader": "GET"},
+    "hraft-boltdb": {"VerifyLeader": "GET"},
+    "python-call": {"a query": "GET", "read(fn)": "GET_FN"},
+}
+#: The rates that are compared below the table: a row, another row, and what the other one measures.
+COMPARISONS = [
+    ("python-call", "python", "propose"),
+    ("python-call, a client", "python, a client", "propose"),
+    ("python-call, a query", "python-call, read(fn)", "read(fn)"),
+    ("python-call, a query", "hraft-wal, VerifyLeader", "VerifyLeader"),
+    ("python-call, read(fn)", "hraft-wal, VerifyLeader", "VerifyLeader"),
+]
 #: The workload, and the seconds of a window and of its warm-up, for the cost of archiving. The archiver reads once a
 #: second, so shorter windows would miss a part of its work.
 ARCHIVED_WORK, ARCHIVED_SECONDS, ARCHIVED_WARMUP = Cell(128, 256), 5, 2
 
 
 def rows_of(side: Side, cell: Cell, reads: bool) -> list[Row]:
-    def proposals(seconds: int, warmup: int) -> str:
-        return f"BENCH {cell.payload} {cell.inflight} {seconds} {warmup}"
+    def workload(word: str, seconds: int, warmup: int) -> str:
+        return f"{word} {cell.payload} {cell.inflight} {seconds} {warmup}"
 
     def asked(seconds: int, warmup: int) -> str:
         return f"READS {cell.inflight} {seconds} {warmup}"
 
+    proposals = partial(workload, "BENCH")
     rows = [Row(side.name, side, proposals)]
+    if reads:
+        for name, word in LOOKUPS.get(side.name.removesuffix(OLDER), {}).items():
+            rows.append(Row(f"{side.name}, {name}", side, partial(workload, word)))
     if reads and side.name == "c":
         rows.append(Row("c, reads on the leader", side, asked))
         rows.append(Row("c, reads on a follower", side, asked, on_follower=True))
@@ -76,10 +95,10 @@ def measure(sides: list[Side], cells: list[Cell], args: argparse.Namespace) -> N
         take_turns(rows, args.windows, args.secs, args.warm)
         print(f"\n{cell.payload} B, {cell.inflight} in flight\n\n{table(rows)}", flush=True)
         named = {row.name: row for row in rows}
-        for call, propose in (("python-call", "python"), ("python-call, a client", "python, a client")):
-            if call in named and propose in named:
-                ratio = statistics.median(named[call].ratios(named[propose], "a second"))
-                print(f"\n{call}: {ratio:.2f} times the rate of propose", flush=True)
+        for ours, other, what in COMPARISONS:
+            if ours in named and other in named:
+                ratio = statistics.median(named[ours].ratios(named[other], "a second"))
+                print(f"\n{ours}: {ratio:.2f} times the rate of {what}", flush=True)
         doubts = [doubt for row in rows if (doubt := row.doubt())]
         if doubts:
             print("\n" + "\n".join(doubts), flush=True)
@@ -118,16 +137,14 @@ def main() -> int:
     parser.add_argument("--secs", type=positive, default=1, help="of a window")
     parser.add_argument("--warm", type=int, default=0, help="seconds before each window")
     parser.add_argument("--nodes", type=positive, default=3, help="of each cluster: 1, 3, 5 or 7")
-    parser.add_argument(
-        "--reads", action="store_true", help="linearizable reads as well, on leader and follower (driver c)"
-    )
+    parser.add_argument("--reads", action="store_true", help="linearizable reads as well")
     parser.add_argument(
         "--archive", action="store_true", help="only the cost of archiving, which a run without drivers includes"
     )
     parser.add_argument("drivers", nargs="*", metavar="DRIVER", help=f"by default: {' '.join(DEFAULT)}")
     args = parser.parse_args()
-    if args.reads and "c" not in (args.drivers or DEFAULT):
-        parser.error("reads are measured with the driver c: name it")
+    if args.reads and {"c", *LOOKUPS}.isdisjoint(args.drivers or DEFAULT):
+        parser.error(f"--reads needs one of these drivers: c, {', '.join(LOOKUPS)}")
     shutil.rmtree(DATA, ignore_errors=True)
     DATA.mkdir(parents=True)
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from load import Map
 
-from raftify_ffi import Replicated, command
+from raftify_ffi import Replicated, command, query
 
 
 class Store(Map):
@@ -34,6 +34,10 @@ class Table(Replicated):
     @command
     def put(self, key: bytes, value: bytes) -> None:
         self.values[key] = value
+
+    @query
+    def get(self, key: bytes) -> bytes | None:
+        return self.values.get(key)
 
 
 class TableView(Map):

@@ -11,7 +11,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from load import CallRun, serve
+from load import CallRun, Run, serve
 from store import AsyncStore, Store, Table, TableView
 
 from raftify_ffi import Config, Raft
@@ -33,7 +33,12 @@ async def main() -> None:
         many = int(os.environ.get("BENCH_MANY", "0"))
         state, works = store, {}
         if isinstance(store, Table):
-            state, works = TableView(store), {"BENCH": lambda payload: CallRun(payload, raft.call, Table.put)}
+            state = TableView(store)
+            works = {
+                "BENCH": lambda payload: CallRun(payload, raft.call, Table.put),
+                "GET": lambda payload: Run(payload, lambda data: raft.call(Table.get, data[:8])),
+                "GET_FN": lambda payload: Run(payload, lambda data: raft.read(lambda one: one.values.get(data[:8]))),
+            }
         await serve(args.id, lambda: raft.status.leader_id, raft.propose, state, raft.propose_many, many, works)
 
 

@@ -138,6 +138,22 @@ def test_typed_calls_are_compared_with_proposals(tmp_path: Path) -> None:
     assert done.stdout.count("times the rate of propose") == 2, done.stdout
 
 
+@pytest.mark.xdist_group("go")
+def test_queries_are_compared_with_other_reads(tmp_path: Path) -> None:
+    need("go")
+    done = run(["run.py", "--reads", "--only", "128x16", "--windows", "1", "hraft-wal", "python-call"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "times the rate of read(fn)" in done.stdout and "times the rate of VerifyLeader" in done.stdout
+
+
+def test_calls_are_measured_beside_a_busy_thread(tmp_path: Path) -> None:
+    done = run(["busy_host.py", "--only", "class", "kit", "sql", "--windows", "1"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    rows = [line.split("|") for line in done.stdout.splitlines()[2:]]
+    assert len(rows) == 6 and all(has_figures(row[2:]) for row in rows), done.stdout
+    assert not any(tmp_path.iterdir())
+
+
 def test_blocking_calls_are_measured(tmp_path: Path) -> None:
     done = run(["-m", "kit", "--only", "blocking", "--windows", "1", "raftify"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -200,7 +216,7 @@ def test_what_cannot_be_built_is_left_out_unless_it_was_named(tmp_path: Path) ->
         ),
         (["run.py", "--only", "128x1,7x1", "python"], "'7x1'"),
         (["run.py", "--windows", "0", "python"], "'0': a whole number from 1 on"),
-        (["run.py", "--reads", "python"], "reads are measured with the driver c: name it"),
+        (["run.py", "--reads", "python"], "--reads needs one of these drivers: c, "),
         (["bridge.py", "nosuch"], "nosuch: a side is c or python"),
         (["bridge.py", "--windows", "0"], "0: a row takes one window or more"),
         (["bridge.py", "--secs", "0"], "0.0: seconds of a window are more than 0"),

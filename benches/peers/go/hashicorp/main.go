@@ -69,6 +69,15 @@ func (n node) Propose(command []byte) error {
 	return n.raft.Apply(command, timeout).Error()
 }
 
+// Get is linearizable once this leader has applied a command of its own term.
+func (n node) Get(command []byte) error {
+	if err := n.raft.VerifyLeader().Error(); err != nil {
+		return err
+	}
+	n.Value(command)
+	return nil
+}
+
 // store is the interface that both logs of the library have.
 type store interface {
 	raft.LogStore

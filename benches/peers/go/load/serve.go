@@ -24,6 +24,12 @@ type Node interface {
 	Facts() map[string]any
 }
 
+// Reader is a node that also has linearizable reads.
+type Reader interface {
+	// Get looks up the key of a command. Many goroutines call it.
+	Get(command []byte) error
+}
+
 // Options are the options of every node.
 type Options struct {
 	ID int
@@ -80,7 +86,7 @@ func Serve(id int, node Node) {
 			return
 		case len(words) == 1 && words[0] == "STATE":
 			sayJSON(node.Facts())
-		case len(words) == 5 && words[0] == "BENCH":
+		case len(words) == 5 && (words[0] == "BENCH" || words[0] == "GET"):
 			if leader := node.Leader(); leader != id {
 				sayJSON(map[string]any{"error": "not leader", "leader": leader})
 				continue
@@ -93,7 +99,11 @@ func Serve(id int, node Node) {
 				}
 				numbers[i] = number
 			}
-			run := newRun(numbers[0], node.Propose)
+			work := node.Propose
+			if words[0] == "GET" {
+				work = node.(Reader).Get
+			}
+			run := newRun(numbers[0], work)
 			sayJSON(run.measure(numbers[1], time.Duration(numbers[2])*time.Second, time.Duration(numbers[3])*time.Second))
 		}
 	}

@@ -31,6 +31,13 @@ func (s *State) Put(command []byte) {
 	s.lock.Unlock()
 }
 
+// Value returns the value at the key of a command.
+func (s *State) Value(command []byte) []byte {
+	s.lock.Lock()
+	defer s.lock.Unlock()
+	return s.values[binary.BigEndian.Uint64(command)]
+}
+
 // Copy returns the state of this moment. The values themselves are never written again.
 func (s *State) Copy() *State {
 	s.lock.Lock()
