@@ -29,10 +29,11 @@ from .._bridge.registry import nodes_and_clients  # this also makes its exit han
 from .._errors import Closed, InvalidArgument, RaftTimeout
 from .._util.cancel_scope import cancel_all
 from .._util.latch import Latch
-from .._util.monkey_patching import held_lock, new_event_loop, own_thread
+from .._util.monkey_patching import held_lock, own_thread
 from .._util.process_hooks import at_exit
 from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
 from .connection import Connection
+from .event_loop import EventLoop
 
 
 class Closable(Protocol):
@@ -199,7 +200,7 @@ class LoopThread(Generic[C]):
         if self._loop is None:
             with self._starting:
                 if self._loop is None:
-                    loop = new_event_loop()
+                    loop = EventLoop()
                     try:
                         self._thread = start_daemon(partial(self._run, loop), self._name, real=True)
                     except RuntimeError:  # the system is out of threads

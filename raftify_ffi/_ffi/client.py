@@ -9,6 +9,7 @@ from typing import Any, Concatenate, Final, ParamSpec
 
 from .config import NativeConfig
 from .event_queue import Answer, Queue
+from .gil import keeping_gil
 from .library import call, ffi, lib
 from .members import MemberChange, change_table
 from .pointer import Pointer
@@ -20,6 +21,14 @@ P = ParamSpec("P")
 ClientRequest = Callable[Concatenate["NativeClient", int, int, P], None]
 
 _MAX_MS: Final = 1 << 62
+
+# Every command or query passes through some of these.
+_propose: Final = keeping_gil(lib.raftify_client_propose)
+_propose_in_session: Final = keeping_gil(lib.raftify_client_propose_in_session)
+_propose_row: Final = keeping_gil(lib.raftify_client_propose_row)
+_propose_in_session_row: Final = keeping_gil(lib.raftify_client_propose_in_session_row)
+_query: Final = keeping_gil(lib.raftify_client_query)
+_query_stale: Final = keeping_gil(lib.raftify_client_query_stale)
 
 
 class NativeClient(Pointer):
@@ -42,12 +51,12 @@ class NativeClient(Pointer):
     # ---- proposals ---------------------------------------------------------------------------------------------------
 
     def propose(self, token: int, timeout_ms: int, command: bytes, in_session: bool) -> None:
-        function = lib.raftify_client_propose_in_session if in_session else lib.raftify_client_propose
+        function = _propose_in_session if in_session else _propose
         self._call(function, token, command, len(command), timeout_ms)
 
     def propose_row(self, first_token: int, timeout_ms: int, data: bytes, sizes: array[int], in_session: bool) -> None:
         """Proposes concatenated commands, all or none, with consecutive tokens. `sizes` has the type code `Q`."""
-        function = lib.raftify_client_propose_in_session_row if in_session else lib.raftify_client_propose_row
+        function = _propose_in_session_row if in_session else _propose_row
         lengths = ffi.from_buffer("uint64_t[]", sizes)
         self._call(function, first_token, data, len(data), lengths, len(lengths), timeout_ms)
 
@@ -70,13 +79,13 @@ class NativeClient(Pointer):
 
     def query_stale(self, token: int, timeout_ms: int, query: bytes) -> None:
         """Completes with an `Answer` that may be out of date."""
-        self._call(lib.raftify_client_query_stale, token, query, len(query), timeout_ms)
+        self._call(_query_stale, token, query, len(query), timeout_ms)
 
     def query(self, token: int, timeout_ms: int, query: bytes, known: Answer | None) -> None:
         """Completes with an `Answer`. With `known`, it waits for a different one."""
         index = 0 if known is None else known.index
         digest = ffi.NULL if known is None else ffi.new("uint64_t *", known.digest)
-        self._call(lib.raftify_client_query, token, query, len(query), index, digest, timeout_ms)
+        self._call(_query, token, query, len(query), index, digest, timeout_ms)
 
     def transfer_leader(self, token: int, timeout_ms: int, node_id: int | None) -> None:
         self._call(lib.raftify_client_transfer_leader, token, node_id or 0, timeout_ms)

@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
 from .constants import EVENT_COMPLETION
+from .gil import keeping_gil
 from .library import call, ffi, lib
 
 
@@ -57,6 +58,7 @@ _EVENT_STRUCT: Final = struct.Struct("=QQQQQQiiII")
 assert _EVENT_STRUCT.size == ffi.sizeof("raftify_event")
 
 _CHAR_POINTER: Final = ffi.typeof("char *")
+_drain: Final = keeping_gil(lib.raftify_queue_drain)
 
 
 class Queue:
@@ -91,7 +93,7 @@ class Queue:
         As a fast path, results that precede all other records resolve their futures in `pending` directly.
         """
         unpack, cast, append, proposer = ffi.unpack, ffi.cast, records.append, pending.pop
-        count = lib.raftify_queue_drain(self.raw, self._events, _MAX_BATCH_EVENTS)
+        count = _drain(self.raw, self._events, _MAX_BATCH_EVENTS)
         copied, payload, is_large = 0, b"", False
         for token, index, term, data, size, source, kind, status, number, version in _EVENT_STRUCT.iter_unpack(
             self._view[: count * _EVENT_STRUCT.size]
@@ -112,7 +114,7 @@ class Queue:
                     continue  # the caller was cancelled
             append(Record(token, index, term, payload, source, kind, status, number, version))
         if is_large:
-            lib.raftify_queue_drain(self.raw, self._events, 0)
+            _drain(self.raw, self._events, 0)
         if self._thread is not None:
             self._taken.set()
 

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-import selectors
 from _thread import RLock
 from collections.abc import Callable
 from typing import Any
 
 import gevent
 from gevent.event import Event
-from gevent.monkey import get_original
 
 #: The main thread's hub, once a greenlet has waited there. gevent shows a hub only to its own thread.
 _main_hub: Any = None
@@ -66,28 +63,3 @@ def spawn_on_main_thread(body: Callable[[], object]) -> bool:
         return False
     loop.run_callback_threadsafe(gevent.spawn, body)
     return True
-
-
-class _UnpatchedSelector(selectors.PollSelector):
-    """Uses `poll`, because gevent deletes the selectors for `epoll` and `kqueue`."""
-
-    _selector_cls = staticmethod(get_original("select", "poll"))
-
-
-class UnpatchedEventLoop(asyncio.SelectorEventLoop):
-    """An event loop that waits without gevent, and that one thread can create for another."""
-
-    _add_reader: Callable[..., object]
-    _internal_fds: int
-    _read_from_self: Callable[[], None]
-
-    def __init__(self) -> None:
-        super().__init__(_UnpatchedSelector())
-
-    def _make_self_pipe(self) -> None:
-        """Does the same as asyncio, whose sockets would belong to the hub of the thread that creates the loop."""
-        self._ssock, self._csock = get_original("_socket", "socketpair")()
-        self._ssock.setblocking(False)
-        self._csock.setblocking(False)
-        self._internal_fds += 1
-        self._add_reader(self._ssock.fileno(), self._read_from_self)

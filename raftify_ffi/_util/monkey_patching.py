@@ -15,7 +15,6 @@ imported once the program has patched.
 from __future__ import annotations
 
 import _thread
-import asyncio
 import builtins
 import logging
 import sys
@@ -101,15 +100,6 @@ class RealThread:
         self._joiners.append(ended := held_lock())
         if not self._has_ended:
             ended.acquire(timeout=-1 if timeout is None else timeout)
-
-
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Returns an event loop for a real thread."""
-    if not uses_gevent():
-        return asyncio.new_event_loop()
-    from .gevent_support import UnpatchedEventLoop
-
-    return UnpatchedEventLoop()
 
 
 def run_in_greenlet(body: Callable[[], object]) -> bool:
