@@ -3,7 +3,7 @@
 import asyncio
 import random
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 from harness import LoopCluster
@@ -59,7 +59,7 @@ class Model:
     async def calls(self, rafts, stopping):
         """Calls the nodes in turn. Only the one that is stopping may fail."""
         for raft in rafts:
-            with suppress(RaftError) if raft is stopping else suppress():
+            with suppress(RaftError) if raft is stopping else nullcontext():
                 await self.choices.choice([self.add, self.get])(raft)
 
 
