@@ -76,7 +76,7 @@ pub(super) fn write_log(
                 "it could not delete {undeleted} bytes of old log segments; check the permissions of its directory, \
                  and restart the node"
             );
-            let _ = tell.send(Input::Task("log_cleanup".into(), TaskOutcome::Failed(text)));
+            let _ = tell.send(Input::Task("log_cleanup".into(), TaskOutcome::Stuck(text)));
         }
     }
 }

@@ -36,7 +36,7 @@ pub(super) enum Work {
 }
 
 /// A change to the node's files that nothing waits for. If it fails, it is repeated with each measurement of the disk,
-/// until it succeeds or a newer one of its kind replaces it.
+/// until it succeeds or a newer one for the same files replaces it.
 pub(super) enum FileUpdate {
     /// Removes the snapshots before `keep`; the log begins at `first_index`.
     Prune { keep: Arc<SnapshotMeta>, first_index: u64 },
@@ -56,6 +56,14 @@ impl FileUpdate {
             FileUpdate::Note(notes) => ("outcome_notes", outcomes.write(notes, false)),
             FileUpdate::ClearSuspect(log_dir) => ("divergence_record", clear_suspect(log_dir)),
             FileUpdate::Acknowledge(backup) => ("acknowledgement", replaced::acknowledge(backup)),
+        }
+    }
+
+    /// Distinguishes the updates of one task that do not replace each other.
+    fn backup(&self) -> Option<PathBuf> {
+        match self {
+            FileUpdate::Acknowledge(backup) => Some(backup.clone()),
+            _ => None,
         }
     }
 }
@@ -109,15 +117,19 @@ fn do_work(
     outcomes: &Page,
     tell: &UnboundedSender<Input>,
 ) {
-    let attempt = |update: FileUpdate, failed: &mut BTreeMap<&str, FileUpdate>| {
+    let attempt = |update: FileUpdate, failed: &mut BTreeMap<(&str, Option<PathBuf>), FileUpdate>| {
         let (task, result) = update.run(files, outcomes);
+        let key = (task, update.backup());
         let outcome = match result {
             Ok(()) => {
-                failed.remove(task);
+                failed.remove(&key);
+                if failed.keys().any(|(other, _)| *other == task) {
+                    return;
+                }
                 TaskOutcome::Succeeded
             }
             Err(error) => {
-                failed.insert(task, update);
+                failed.insert(key, update);
                 TaskOutcome::Failed(error.message)
             }
         };
