@@ -77,7 +77,7 @@ def _excess(limit: Limit, growth: int = 0) -> int:
 
 
 class Eviction:
-    """The evictions that one node's limits call for. `_node/size_monitor.py` proposes them."""
+    """The evictions that one node's limits call for. `_node/eviction.py` proposes them."""
 
     def __init__(
         self,
@@ -91,6 +91,8 @@ class Eviction:
         self.wake: Callable[[], None] = lambda: None
         #: By prefix, the most that one command that is waiting for an eviction would add.
         self._wanted: dict[str, int] = {}
+        #: The prefixes of the latest round.
+        self._round: list[str] = []
         #: By prefix: the running sweep, and when the next one may start.
         self._sweeps: dict[str, _RunningSweep] = {}
         self._next_sweep_at: dict[str, float] = {}
@@ -138,6 +140,7 @@ class Eviction:
         wanted, self._wanted = self._wanted, {}
         for prefix in self._sweeps:  # the last round may have been interrupted
             wanted.setdefault(prefix, 0)
+        self._round = list(wanted)
         for prefix, growth in wanted.items():
             if call := self._sweep(prefix, growth):
                 yield call
@@ -147,6 +150,11 @@ class Eviction:
                 self._want(prefix, 0)
             else:
                 self.check(prefix)
+
+    def repeat_round(self) -> None:
+        """Called after a round has failed. The next one evicts only what is still necessary."""
+        for prefix in self._round:
+            self._want(prefix, 0)
 
     def _sweep(self, prefix: str, growth: int) -> Call | None:
         """A sweep runs to its end even if there is room again, because it drops only unused entries."""

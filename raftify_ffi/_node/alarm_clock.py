@@ -36,12 +36,14 @@ async def keep_time(raft: Member, caller: Caller, machine: Machine, tasks: TaskR
     if not any(machine.timed.values()):
         return
     begun, begun_in = 0.0, 0
+    noticed: dict[tuple[str, ...], float] = {}
     while not raft.is_finished():
         try:
             async with raft.leadership() as term:
                 if term != begun_in:  # a retry after a failure continues the same term
                     begun, begun_in = time.monotonic(), term
-                await _lead(raft.node_id, caller, machine, tasks, term, begun)
+                    noticed.clear()
+                await _lead(raft.node_id, caller, machine, tasks, term, begun, noticed)
         except LeadershipLost:
             continue
         except CANNOT_LEAD:
@@ -52,10 +54,20 @@ async def keep_time(raft: Member, caller: Caller, machine: Machine, tasks: TaskR
             await asyncio.sleep(_RETRY_DELAY_S)
 
 
-async def _lead(node_id: int, caller: Caller, machine: Machine, tasks: TaskReports, term: int, begun: float) -> None:
-    """Reports the time to each part when its next alarm is due. All times are in seconds since `begun`."""
-    #: For each part, when this leader first noticed alarms that are not counting down yet.
-    noticed: dict[tuple[str, ...], float] = {}
+async def _lead(
+    node_id: int,
+    caller: Caller,
+    machine: Machine,
+    tasks: TaskReports,
+    term: int,
+    begun: float,
+    noticed: dict[tuple[str, ...], float],
+) -> None:
+    """Reports the time to each part when its next alarm is due. All times are in seconds since `begun`.
+
+    `noticed` has, for each part, when this leader first noticed alarms that are not counting down yet. It outlasts a failed
+    report, so that the report is still due at the retry.
+    """
     while True:
         machine.alarmed.clear()
         looks: list[float] = []
@@ -63,9 +75,9 @@ async def _lead(node_id: int, caller: Caller, machine: Machine, tasks: TaskRepor
             now = time.monotonic() - begun
             when = _when(machine, names, term, now, noticed)
             if when is not None and when <= now:
-                noticed.pop(names, None)
                 await _report_quotas(caller, machine, names)
                 await _pass_time(node_id, caller, machine, tasks, names, term, time.monotonic() - begun)
+                noticed.pop(names, None)
             if when is not None:
                 looks.append(when)
         tasks.succeeded("alarms")

@@ -35,6 +35,7 @@ async def evict(raft: Member, caller: Caller, machine: Machine, tasks: TaskRepor
             NodeLog(raft.node_id).debug("an eviction is delayed: %s", error)
             tasks.failed("eviction", f"it cannot evict data to stay below a quota: {error}", as_leader=True)
             await asyncio.sleep(_RETRY_DELAY_S)
+            eviction.repeat_round()
         await asyncio.sleep(0)  # a round may propose nothing, and the engine must learn the new size first
         eviction.wake()
 

@@ -31,6 +31,7 @@ async def monitor_size(node: RunningNode, size: StateSize) -> None:
     saved, saved_at = _MAX_SAVED_S, time.monotonic()
     read_at = warned_at = -_WARNING_INTERVAL_S
     is_fast = is_full = False
+    failed_walks = 0
     written, written_at = size.written, saved_at
     size.refresh_limit = partial(_read_quota, node, size)
     size.refresh_limit()
@@ -47,12 +48,12 @@ async def monitor_size(node: RunningNode, size: StateSize) -> None:
         # While writes are rejected or throttled, finding out whether there is room again matters more than throughput.
         is_fast = is_full or size.is_guess or (is_idle and saved > _SLICE_S)
         if is_fast and not size.is_current:
-            try:
-                saved = max(0.0, saved - size.advance(_SLICE_S))
-            except MemoryError:  # the last size stays
-                node.tasks.failed("size_monitor", "it lacks the memory to measure its state; raise its memory limit")
-            else:
-                node.tasks.succeeded("size_monitor")
+            saved = max(0.0, saved - size.advance(_SLICE_S))
+        if size.failed_walks > failed_walks:
+            node.tasks.failed("size_monitor", "it lacks the memory to measure its state; raise its memory limit")
+        elif not size.failed_walks:
+            node.tasks.succeeded("size_monitor")
+        failed_walks = size.failed_walks
         if now - read_at >= _QUOTA_INTERVAL_S:
             read_at = now
             size.refresh_limit()

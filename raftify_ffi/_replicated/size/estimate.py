@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from math import inf
 from time import monotonic
 from typing import Final
@@ -63,6 +62,8 @@ class StateSize:
         self.refresh_limit: Callable[[], None] = lambda: None
         #: The running walk.
         self._walk: SizeWalk | None = None
+        #: How many walks in a row have run out of memory.
+        self.failed_walks = 0
         self._load = LoadMeter()
         #: Set when the state has changed.
         self.changed = asyncio.Event()
@@ -179,10 +180,9 @@ class StateSize:
 
     async def finish_copy(self) -> None:
         """Completes the copy in steps, between which the event loop runs."""
-        with suppress(MemoryError):  # the last size stays
-            while self.is_copying:
-                self._next_slice_at += self.advance(0) / self._time_share
-                await asyncio.sleep(0)
+        while self.is_copying:
+            self._next_slice_at += self.advance(0) / self._time_share
+            await asyncio.sleep(0)
 
     def advance(self, seconds: float, steps: float = inf) -> float:
         """Continues the walk until either limit is reached or it is complete. Returns the seconds that it took."""
@@ -191,6 +191,13 @@ class StateSize:
         if self.accounts.is_complete:
             return 0.0
         begun = monotonic()
+        try:
+            self._continue_walk(begun + seconds, steps)
+        except MemoryError:  # the last size stays
+            self.failed_walks += 1
+        return monotonic() - begun
+
+    def _continue_walk(self, deadline: float, steps: float) -> None:
         # If a step raises, the next call starts a new walk.
         running, self._walk, self.is_copying = self._walk, None, False
         if running is None:
@@ -200,12 +207,12 @@ class StateSize:
         for _ in running.steps:
             self._found_steps += 1
             self._debt = max(0.0, self._debt - 1)
-            if self._found_steps > last_step or monotonic() - begun >= seconds:
+            if self._found_steps > last_step or monotonic() >= deadline:
                 self._walk, self.is_copying = running, running.is_copying
                 break
         else:
             self._finish(running)
-        return monotonic() - begun
+            self.failed_walks = 0
 
     def _finish(self, walk: SizeWalk) -> None:
         seen_at = (self._started_at + self.written) // 2
