@@ -61,6 +61,8 @@ class _History(msgspec.Struct):
     awaits_comparison: bool = False
     #: Whether it had a snapshot at that time, as after a restored backup.
     began_with_snapshot: bool = False
+    #: The member whose code differed in that comparison, by the id of the release that was refused.
+    refused_by: dict[str, int] = {}
     deployments: Deployments = msgspec.field(default_factory=Deployments)
 
 
@@ -212,7 +214,9 @@ class CodeWatch:
     def _save(self) -> None:
         history = self._history
         if self.needs_cluster:
-            history = _History(awaits_comparison=True, began_with_snapshot=history.began_with_snapshot)
+            history = _History(
+                awaits_comparison=True, began_with_snapshot=history.began_with_snapshot, refused_by=history.refused_by
+            )
         if (data := msgspec.json.encode(history)) == self._saved:
             return
         self._saved = data
@@ -237,20 +241,36 @@ class CodeWatch:
             await self.check_cluster(version)
 
     def _compare_with_leader(self, version: int) -> bool:
-        """Returns False if the leader's code is not known yet."""
+        """Returns False if the code to compare with is not known yet."""
         status = self._status()
         if status is None or (leader := status.leader_id) is None:
             return False
-        is_connected = leader in status.peers and status.peers[leader].connected
-        if leader != self._node_id and not is_connected:
+        connected = {self._node_id, *(node_id for node_id, peer in status.peers.items() if peer.connected)}
+        if leader not in connected:
             return False
 
-        # A node that was refused may have stored enough of the log to win an election.
+        # Nodes that were refused may have stored enough of the log to win an election, even among themselves.
         compares_with_all = leader == self._node_id and self._repeats_comparison
+        refuser = self._history.refused_by.get(self._code.id)
         active = max(version, status.versions.in_force)
         for node_id, theirs in _others_in(status).items():
-            if node_id == leader or compares_with_all:
-                self._gate.check_member(node_id, theirs, active, range(version + 1, active + 1))
+            if node_id in (leader, refuser) or compares_with_all:
+                try:
+                    self._gate.check_member(node_id, theirs, active, range(version + 1, active + 1))
+                except WrongDirectory:
+                    self._history.refused_by[self._code.id] = node_id
+                    self._save()
+                    raise
+
+        if refuser in (*status.voters, *status.learners) and refuser not in connected:
+            self._log(
+                logging.WARNING,
+                f"waiting to compare this release with the one on node {refuser}, from which it differed at an earlier "
+                "start; start that node or remove it, or run its release here",
+            )
+            return False
+
+        self._history.refused_by.clear()
         self.needs_cluster = False
         self._save()
         return True
@@ -437,7 +457,6 @@ def _others_in(status: NativeStatus) -> dict[int, Fingerprint]:
 
 
 def _listed(names: list[str]) -> str:
-    more = len(names) - _MAX_NAMED_COMMANDS
-    return escape(", ".join(shown_name(name)[:100] for name in names[:_MAX_NAMED_COMMANDS])) + (
-        f" and {more} more" * (more > 0)
-    )
+    shown = list(dict.fromkeys(map(shown_name, names)))
+    more = len(shown) - _MAX_NAMED_COMMANDS
+    return escape(", ".join(name[:100] for name in shown[:_MAX_NAMED_COMMANDS])) + (f" and {more} more" * (more > 0))

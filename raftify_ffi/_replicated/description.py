@@ -122,7 +122,7 @@ def _public_commands(layout: Layout, interface: Interface, prefix: str) -> dict[
     """Returns the commands of the active library format, without the internal ones."""
     public = layout.commands_in(interface.version, NEWEST_FORMAT)
     active = layout.commands_in(interface.version, interface.format)
-    handlers = interface.alarm_handlers - interface.alarm_commands
+    handlers = interface.private_handlers
     return {name: one for name, one in active.items() if name in public and prefix + name not in handlers}
 
 

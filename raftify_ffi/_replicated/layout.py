@@ -66,7 +66,7 @@ class Layout:
     changes: dict[str, tuple[int, ...]]
     #: The methods that are marked with `on_activation`, by version, in the order of their definition.
     hooks: dict[int, list[Callable[[Any], None]]]
-    #: Whether `on_alarm` is among `commands` only because `@command(changed=…)` marks a change to it.
+    #: Whether `on_alarm` has a `@command` without `name=` or `since=`, which may only mark a change to it.
     marks_alarm_handler: bool
     #: The names of an object's attributes, in every version.
     attributes: frozenset[str] = field(init=False)

@@ -55,6 +55,7 @@ from .snapshot.chunks import ROW
 from .snapshot.rows import Pacer, Reading, head_of, snapshot_of, whole
 from .timed import timed_parts
 from .versions.activation import activate, saved_state
+from .versions.alarm_handlers import interfaces_for_state
 from .versions.class_checks import enums_of, warnings_of
 from .versions.hashes import possible_hashes
 from .versions.history import Versions
@@ -521,7 +522,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if is_unrecorded or (versions.enums is None and enums_of(interface)):
             self.snapshot_is_due.set()
 
-        self.declared = {number: one.with_alarm_commands(head["commands"]) for number, one in self.declared.items()}
+        self.declared = interfaces_for_state(self.declared, head)
         self.versions = versions
         self._moment.index, self._moment.now = head["index"], head["time"] / 1e6
         self.has_begun = True

@@ -9,7 +9,7 @@ import functools
 import inspect
 import types
 import typing
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
@@ -49,8 +49,8 @@ class Interface:
     An interface without a `format` is the caller's view: it has the commands of all library formats. A node uses
     `in_format`.
 
-    An `on_alarm` with `@command(changed=…)` is a command only if the cluster's initial state had it as one, so that adding
-    the marker changes no schema. `alarm_commands` names the handlers that a state lists.
+    `@command` above `on_alarm` may only mark a change to it. `private_handlers` names the handlers that are therefore no
+    commands in this cluster (`versions/alarm_handlers.py`).
     """
 
     def __init__(
@@ -60,9 +60,9 @@ class Interface:
         version: int,
         layout: Layout,
         format: int | None = None,
-        alarm_commands: frozenset[str] = frozenset(),
+        private_handlers: frozenset[str] = frozenset(),
     ) -> None:
-        self.alarm_commands = alarm_commands
+        self.private_handlers = private_handlers
         self.cls = cls
         self.name = name
         self.version = version
@@ -83,10 +83,14 @@ class Interface:
             for name, signature in part.layout.commands_in(version, format).items()
         }
         layouts = {"": layout} | {f"{part.name}.": part.layout for part in self.parts.values()}
-        #: The names that the marked alarm handlers would have as commands.
-        self.alarm_handlers = frozenset(at + ALARM_HANDLER for at, one in layouts.items() if one.marks_alarm_handler)
+        #: The alarm handlers with `@command`, by their names as commands, each with its first `changed=`, or 0.
+        self.alarm_handlers = {
+            prefix + ALARM_HANDLER: min(one.changes[ALARM_HANDLER], default=0)
+            for prefix, one in layouts.items()
+            if one.marks_alarm_handler
+        }
         if format is not None:
-            for handler in self.alarm_handlers - alarm_commands:
+            for handler in private_handlers:
                 self.commands.pop(handler, None)
                 self.part_commands.pop(handler, None)
         self._in_format: dict[int, Interface] = {} if format is None else {format: self}
@@ -95,16 +99,15 @@ class Interface:
         """Returns this version with the fields and commands of one library format."""
         if format not in self._in_format:
             self._in_format[format] = Interface(
-                self.cls, self.name, self.version, self.layout, format, self.alarm_commands
+                self.cls, self.name, self.version, self.layout, format, self.private_handlers
             )
         return self._in_format[format]
 
-    def with_alarm_commands(self, names: Iterable[str]) -> Interface:
-        """Returns this version for a state that lists these commands."""
-        listed = self.alarm_handlers.intersection(names)
-        if listed == self.alarm_commands:
+    def with_private_handlers(self, names: frozenset[str]) -> Interface:
+        """Returns this version for a cluster in which these alarm handlers are no commands."""
+        if names == self.private_handlers:
             return self
-        return Interface(self.cls, self.name, self.version, self.layout, None, listed)
+        return Interface(self.cls, self.name, self.version, self.layout, None, names)
 
     def owners(self) -> Iterator[tuple[tuple[Part, ...], type[Any], Layout]]:
         """Yields the path, class and layout of each part, inner ones first, and finally those of the class itself."""
@@ -317,7 +320,7 @@ def _marks_alarm_handler(cls: type[Any]) -> bool:
     is_timed = any(ALARM_HANDLER in vars(base) and base.__module__.startswith("raftify_ffi.") for base in cls.__mro__)
     if not (is_timed and isinstance(handler, Command)):
         return False
-    return bool(handler._changes) and handler.since is None and handler._given is None
+    return handler.since is None and handler._given is None
 
 
 def _class_defaults(cls: type[Any], names: list[str]) -> dict[str, Any]:

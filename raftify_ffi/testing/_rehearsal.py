@@ -111,7 +111,7 @@ def review(store: str, against: str, accept_code: str | None = None, active: int
 
     comparison = Comparison(old.release, new.release, active)
     is_accepted = accept_code in (comparison.hash, DOWNTIME_PREFIX + comparison.hash)
-    marked = list(comparison.marked())
+    marked = comparison.marked()
     if is_accepted:
         marked += [Change(f"{one.text}, which is accepted") for one in comparison.of_code]
     obstacles = [Change(*text.split("; ", 1)) for version, text in new.obstacles.items() if version > active]

@@ -22,6 +22,7 @@ from ..._util.collector import without_collections
 from ..context import Moment
 from ..formats import NEWEST_FORMAT
 from ..replicated import Interface, in_format, versions_of
+from ..versions.alarm_handlers import interfaces_for_state
 from ..versions.class_checks import Enums, enums_of, renumbered
 from ..versions.hashes import read_description, written_description
 from ..versions.history import Versions
@@ -71,7 +72,7 @@ def whole(interface: Interface, state: Any, changes: dict[str, str] | None = Non
     """Serializes an initial state in a single step. It uses library format 1, which every member can read. Values that
     would lose data are described in `changes`.
     """
-    interface = interface.with_alarm_commands(interface.alarm_handlers).in_format(1)
+    interface = interface.in_format(1)
     read_back = ReadBack(interface, "initial", {} if changes is None else changes)
     versions = Versions.first(in_format(versions_of(interface.cls), 1))
     jobs = (job for field in interface.fields.values() for job in capture(read_back, field, state))
@@ -232,7 +233,7 @@ class Reading:
                     "until `raftify_cli version show` reports that they can be removed. An older "
                     "backup needs a release that still has them"
                 )
-            self.interface = self._interfaces[version].with_alarm_commands(theirs["commands"])
+            self.interface = interfaces_for_state(self._interfaces, theirs)[version]
         self.interface = self.interface.in_format(theirs["format"])
         mine, theirs = self.interface.described(), read_description(theirs, self.interface)
         recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)

@@ -92,12 +92,12 @@ class Walk:
             self.found.append((value, owner))
         return f"#{next(number for number, (one, _) in enumerate(self.found) if one is value)}"
 
-    def refer_to_overrides(self) -> None:
+    def refer_to_overrides(self, *, with_marked_handler: bool) -> None:
         """Finds the methods, such as `on_alarm`, through which a command of the library calls the application."""
         library = [base for base in self._cls.__mro__ if base.__module__.partition(".")[0] == PACKAGE]
         for name in sorted({name for base in library for name in vars(base) if not name.startswith("__")}):
             method = inspect.getattr_static(self._cls, name)
-            if not isinstance(method, Method) or (name == ALARM_HANDLER and layout_of(self._cls).marks_alarm_handler):
+            if not isinstance(method, Method) or (name == ALARM_HANDLER and with_marked_handler):
                 self.refer(method, self._cls)
 
     def body(self, uses: int) -> Body:

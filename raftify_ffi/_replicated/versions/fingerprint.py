@@ -115,19 +115,22 @@ class Application:
         for cls, kind in self._owners.items():
             layout = layout_of(cls)
             for name, signature in layout.commands.items():
-                if name == ALARM_HANDLER and layout.marks_alarm_handler:
-                    continue
                 walk = Walk(self, cls)
                 changed = layout.changes[name]
-                if self.owns(signature.function.__module__):
+                is_own = self.owns(signature.function.__module__)
+                if is_own:
                     walk.refer(signature.function, cls)
                 else:
-                    walk.refer_to_overrides()
+                    walk.refer_to_overrides(with_marked_handler=layout.marks_alarm_handler)
                     changed = layout.changes.get(ALARM_HANDLER, ())
                 if not walk.found:
                     continue
 
                 roots = [value for value, _ in walk.found] + self._created_with(cls)
+                if layout.marks_alarm_handler and not is_own and len(walk.found) > 1:
+                    # Releases up to 0.5.0 hash only the other overrides. `by_version` covers the handler too.
+                    walk = Walk(self, cls)
+                    walk.refer_to_overrides(with_marked_handler=False)
                 if cls is not self._interface.cls:
                     walk.refer(cls, cls)  # a call may create or delete the part
                 uses = [one.version for one in (*signature.additions, *signature.result_kind.additions)]

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import msgpack
 
+from .alarm_handlers import possibly_undecorated
+
 if TYPE_CHECKING:
     from ..replicated import Interface
     from ..signature import Signature
 
 #: The optional key of a state's head that corrects the entries of `commands`.
 _EXACT_COMMANDS: Final = "exact_commands"
-#: The optional key that names the commands which are marked alarm handlers. They may be removed with their markers.
-_ALARM_HANDLERS: Final = "alarm_handlers"
 
 
 def hash_of(interface: Interface) -> bytes:
@@ -41,17 +41,14 @@ def possible_hashes(interface: Interface) -> frozenset[str]:
     The shorter descriptions apply only while the class has an unbroken series of markers back to the addition. So the
     hash depends on markers that later releases move or remove.
     """
-    found = set()
-    for one in {interface.in_format(1), interface.with_alarm_commands(interface.alarm_handlers).in_format(1)}:
-        commands = one.commands | one.part_commands
-        added = {name: _added_to_result(signature, one.version) for name, signature in commands.items()}
-        handlers = [name for name in commands if name.rpartition(".")[2] == "on_alarm"]
-        found.add(hash_of(one))
-        for lowest in {0, *added.values()}:
-            shorter = {name: commands[name].at(version - 1).text for name, version in added.items() if version > lowest}
-            found.add(_hash(one, shorter))
-            if handlers and one.version > 1:  # they may have had a `changed=`
-                found.add(_hash(one, shorter, handlers))
+    interface = interface.in_format(1)
+    commands = interface.commands | interface.part_commands
+    added = {name: _added_to_result(signature, interface.version) for name, signature in commands.items()}
+
+    found = {hash_of(interface)}
+    for lowest in {0, *added.values()}:
+        shorter = {name: commands[name].at(version - 1).text for name, version in added.items() if version > lowest}
+        found.update(_hash(interface, shorter, handlers) for handlers in possibly_undecorated(interface))
     return frozenset(one[:8].hex() for one in found)
 
 
@@ -70,8 +67,6 @@ def written_description(interface: Interface) -> dict[str, Any]:
     if older := _commands_in_0_2_0(interface):
         description[_EXACT_COMMANDS] = {name: description["commands"][name] for name in sorted(older)}
         description["commands"] |= older
-    if interface.alarm_commands:
-        description[_ALARM_HANDLERS] = sorted(interface.alarm_commands)
     return description
 
 
@@ -79,8 +74,6 @@ def read_description(head: dict[str, Any], interface: Interface) -> dict[str, An
     """Returns a state's head with exact commands, for comparison with `interface.described()`."""
     exact = interface.described()["commands"]
     commands = head["commands"]
-    if _ALARM_HANDLERS in head:
-        commands = {name: text for name, text in commands.items() if name in exact or name not in head[_ALARM_HANDLERS]}
     if _EXACT_COMMANDS in head:
         return head | {"commands": commands | head[_EXACT_COMMANDS]}
     same = [name for name, text in _commands_in_0_2_0(interface).items() if commands.get(name) == text]

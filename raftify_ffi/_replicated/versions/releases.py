@@ -47,7 +47,7 @@ class Comparison:
         self.hash = new.code.pair_hash(old.code)
         #: The problems that `accept_code` does not override, and the ones that it does.
         self.of_schema = [*self._schemas(), *self._lost_migrations()]
-        self.of_code = [*self._commands(), *self._activations()]
+        self.of_code = [*dict.fromkeys(self._commands()), *self._activations()]
 
     def problems(self, *, is_accepted: bool) -> list[Change]:
         problems = self.of_schema + ([] if is_accepted else self.of_code)
@@ -130,8 +130,11 @@ class Comparison:
         if new.adds_unused_upgrade(old):
             yield unused_upgrade(self._name, self._active + 1)
 
-    def marked(self) -> Iterator[Change]:
-        """Yields the changes that the versions after the active one declare."""
+    def marked(self) -> list[Change]:
+        """Returns the changes that the versions after the active one declare."""
+        return list(dict.fromkeys(self._marked()))  # a marked `on_alarm` also has the hash of `pass_time`
+
+    def _marked(self) -> Iterator[Change]:
         schemas = self._new.schemas
         for version in range(max(self._active, min(schemas)) + 1, self._newest + 1):
             for change in schema_changes(schemas[version - 1], schemas[version], version):

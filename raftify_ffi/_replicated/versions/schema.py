@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ..replicated import Interface
+from ..replicated import ALARM_HANDLER, Interface
+from .alarm_handlers import marked_later
 from .class_checks import Enums, enums_of, renumbered
 
 _TOKEN: Final = re.compile(r'"(?:\\.|[^"\\])*"|.', re.DOTALL)
@@ -52,6 +53,7 @@ class Schema(msgspec.Struct):
     members: dict[str, dict[str, str]] = {}
     typed_dicts: list[str] = []
     parts: list[str] = []
+    #: The commands that may only be the marker of a later change to `on_alarm`.
     alarm_handlers: list[str] = []
 
 
@@ -59,7 +61,7 @@ def schema_of(interface: Interface) -> Schema:
     schema = msgspec.convert(interface.described(), type=Schema)
     schema.enums = enums_of(interface)
     schema.parts = list(interface.parts)
-    schema.alarm_handlers = sorted(interface.alarm_handlers)
+    schema.alarm_handlers = marked_later(interface)
     kinds = [field.kind for field in interface.fields.values()]
     for signature in (interface.commands | interface.part_commands).values():
         kinds += [*signature.kinds.values(), signature.result_kind]
@@ -161,7 +163,9 @@ class _Comparison:
         new = self._new.commands
         for name in self._names(old, new):
             where = f"{self._new.name}.{name}"
-            if name not in new:
+            if name not in new and name.rpartition(".")[2] == ALARM_HANDLER:
+                yield Change(f"`{where}` has lost its decorator", "keep `@command` above it, even without `changed=`")
+            elif name not in new:
                 rename = f'if you renamed it, write `@command(name="{name.rpartition(".")[2]}")`'
                 yield Change(f"the command `{where}` was removed", f"{rename}, and otherwise {self._migrate}")
             elif name not in old:

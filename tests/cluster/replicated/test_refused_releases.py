@@ -6,17 +6,33 @@ import asyncio
 import re
 import shutil
 from collections.abc import Callable
+from contextlib import AbstractContextManager, AsyncExitStack
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from cli_runner import answer, raftify_cli
 from harness import QUICK_ELECTIONS, free_addrs, peer_list, quick_config
 from helpers.replicated.releases import Load, edited
 from helpers.replicated.releases import load as load
-from polling import until
+from polling import TIMEOUT, until
 
-from raftify_ffi import ApplyError, Config, InvalidConfig, Raft, RaftError, RaftServiceClient, Refused, WrongDirectory
+from raftify_ffi import (
+    ApplyError,
+    Config,
+    InvalidConfig,
+    Message,
+    MessageType,
+    Raft,
+    RaftConfig,
+    RaftError,
+    RaftServiceClient,
+    Refused,
+    WrongDirectory,
+)
+from raftify_ffi._model.call_format import split_expected
+from raftify_ffi._node.changed_code import CodeWatch
 from raftify_ffi._replicated.versions import activation
 from raftify_ffi.testing import RaftClusters
 
@@ -123,6 +139,86 @@ async def test_a_new_node_compares_itself_with_the_cluster_before_it_applies_any
         async with Raft.build(2, addr, old.Till(), config, peers={1: leader.addr}) as joiner:
             assert (await joiner.call(old.Till.sell, 10)).total == 20
             assert joiner.status.error is None
+
+
+class RefusedVoters:
+    """A cluster in which only node 1 has the right release. The others store its log before they are refused."""
+
+    def __init__(self, load: Load, directory: Path, count: int) -> None:
+        self.old = load(PROGRAM)
+        self.new = load(PROGRAM, FEE)
+        self._directory = directory
+        self._addrs = dict(enumerate(free_addrs(1 + count), 1))
+
+    def node(self, node_id: int, module: Any, elections: RaftConfig = QUICK_ELECTIONS) -> Raft[Any]:
+        settings = {"changed_code": "refuse", "shutdown_snapshot_timeout": 0}
+        config = quick_config(self._directory, raft_config=elections, **settings)
+        return Raft.build(node_id, self._addrs[node_id], module.Till(), config, peers=self._addrs)
+
+    async def create(self) -> None:
+        passive = RaftConfig(election_tick=10, heartbeat_tick=2, min_election_tick=10_000, max_election_tick=10_001)
+        joiners = [self.node(node_id, self.new, passive) for node_id in self._addrs if node_id != 1]
+        async with self.node(1, self.old) as leader, AsyncExitStack() as stack:
+            with comparisons_delayed():
+                for joiner in joiners:
+                    await stack.enter_async_context(joiner)
+                await leader.call(self.old.Till.sell, 10)
+                await until(lambda: all(one.status.commit_index == leader.status.last_index for one in joiners))
+            for joiner in joiners:
+                await expect_refusal(joiner)
+
+
+def comparisons_delayed() -> AbstractContextManager[object]:
+    """Lets replication and elections win their race against the comparison, except on node 1."""
+    compare = CodeWatch._compare_with_leader
+    return mock.patch.object(
+        CodeWatch, "_compare_with_leader", lambda watch, version: watch._node_id == 1 and compare(watch, version)
+    )
+
+
+async def take_over_from_node_1(raft: Raft[Any]) -> bool:
+    status = raft.status
+    if status.leader_id == 1:
+        message = Message(MessageType.MsgTimeoutNow, to=raft.node_id, from_=1, term=status.term)
+        await raft._send_message(message, TIMEOUT)
+    return status.leader_id == raft.node_id
+
+
+async def expect_refusal(raft: Raft[Any]) -> None:
+    await until(lambda: raft.is_finished() or raft.store.total)
+    assert raft.store.total == 0
+    with pytest.raises(RaftError, match="differs from the one on node 1"):
+        await raft.wait()
+
+
+@pytest.mark.parametrize("edit", [FEE, REFACTORED], ids=["same release", "another release"])
+async def test_a_refused_voter_that_wins_an_election_applies_nothing(
+    load: Load, tmp_path: Path, edit: dict[str, str]
+) -> None:
+    voters = RefusedVoters(load, tmp_path, 1)
+    await voters.create()
+    async with voters.node(1, voters.old), AsyncExitStack() as stack:
+        with comparisons_delayed():
+            joiner = await stack.enter_async_context(voters.node(2, load(PROGRAM, edit)))
+            await until(lambda: take_over_from_node_1(joiner))
+        await expect_refusal(joiner)
+
+    async with voters.node(1, voters.old), voters.node(2, voters.old) as joiner:
+        assert (await joiner.call(voters.old.Till.sell, 10)).total == 20
+
+
+async def test_a_majority_of_refused_voters_applies_nothing(
+    load: Load, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    voters = RefusedVoters(load, tmp_path, 2)
+    await voters.create()
+    async with AsyncExitStack() as stack:
+        joiners = [await stack.enter_async_context(voters.node(node_id, voters.new)) for node_id in (2, 3)]
+        await until(lambda: all(one.status.leader_id for one in joiners))
+        await until(lambda: caplog.text.count("waiting to compare") == 2 or any(one.store.total for one in joiners))
+        await stack.enter_async_context(voters.node(1, voters.old))
+        for joiner in joiners:
+            await expect_refusal(joiner)
 
 
 async def test_rows_whose_defaults_are_not_recorded_yet_do_not_change_silently(load: Load, node: Node) -> None:
@@ -255,19 +351,57 @@ async def test_the_nodes_of_a_restored_backup_compare_their_releases(load: Load,
         assert till.total in (10, 20)
 
 
-@pytest.mark.parametrize("decorator", ["", "@command"])
-async def test_a_cluster_that_starts_with_a_marked_on_alarm_has_it_as_a_command(
-    load: Load, node: Node, decorator: str
-) -> None:
-    timed = SECOND | {
-        "Replicated": "Timed",
-        "#more": "#marker\n    def on_alarm(self, name: str) -> None: self.total += 1",
-    }
-    marked = load(PROGRAM, timed, {"#marker": "@command(changed=2)"})
-    async with node(marked) as raft, RaftServiceClient.connect(raft.addr) as client:
+TIMED = {"Replicated": "Timed", "#more": "#marker\n    def on_alarm(self, name: str) -> None: self.total += 1"}
+MARKED_HANDLER = SECOND | {"#marker": "@command(changed=2)"}
+COMMAND_HANDLER = SECOND | {"#marker": "@command"}
+
+
+async def test_calls_of_on_alarm_are_never_replayed_without_its_decorator(load: Load, node: Node) -> None:
+    marked = load(PROGRAM, TIMED, MARKED_HANDLER)
+    async with node(marked, shutdown_snapshot_timeout=0) as raft, RaftServiceClient.connect(raft.addr) as client:
         for caller in (raft, client):
             await caller.call(marked.Till.on_alarm, "a")
-    assert await sell(node, load(PROGRAM, timed, {"#marker": decorator}), changed_code="refuse") == 12
+
+    undecorated = load(PROGRAM, TIMED, SECOND)
+    with pytest.raises(RaftError, match="defines that version differently"):
+        await sell(node, undecorated)
+    assert "`Till.on_alarm` has lost its decorator; keep `@command`" in await refusal(node, undecorated)
+    changed = load(PROGRAM, TIMED, COMMAND_HANDLER, {"+= 1": "+= 2"})
+    assert (await refusal(node, changed)).count("`Till.on_alarm` has changed") == 1
+    assert await sell(node, load(PROGRAM, TIMED, COMMAND_HANDLER), changed_code="refuse") == 12
+
+
+@pytest.mark.parametrize(
+    "releases",
+    [
+        [SECOND | {"#marker": '@command(name="on_alarm", changed=2)'}, MARKED_HANDLER],
+        [{}, MARKED_HANDLER],
+        [{}, MARKED_HANDLER, COMMAND_HANDLER],
+        [SECOND, {"version=1": "version=3", "#marker": "@command(changed=3)"}],
+    ],
+    ids=["a command as in 0.5.0", "marker added", "marker removed", "marker not active yet"],
+)
+async def test_a_new_member_serves_whatever_the_history_of_on_alarm(
+    load: Load, node: Node, tmp_path: Path, releases: list[dict[str, str]]
+) -> None:
+    settings = {"changed_code": "refuse", "trailing_entries": 0}
+    for edit in releases:
+        module = load(PROGRAM, TIMED, edit)
+        async with node(module, **settings) as raft:
+            await raft.call(module.Till.sell, 10)
+            if edit is MARKED_HANDLER:
+                await raft.set_version(2)
+
+    (addr,) = free_addrs(1)
+    config = quick_config(tmp_path, raft_config=QUICK_ELECTIONS, **settings)
+    async with (
+        node(module, **settings) as leader,
+        Raft.build(2, addr, module.Till(), config, peers={1: leader.addr}) as joiner,
+    ):
+        await leader.members.add(2, addr, learner=True)
+        await until(lambda: joiner.store.total or joiner.status.error)
+        assert (await joiner.call(module.Till.sell, 0)).total == 10 * len(releases)
+        assert joiner.status.error is None
 
 
 @pytest.mark.parametrize("is_leftover", [False, True])
@@ -328,6 +462,26 @@ async def test_no_older_caller_reads_a_removed_field(load: Load, node: Node, rec
         assert await client.at("desks", 1).call(new.Desk.get) == [new.Card(7, seats=2)]
         with pytest.raises(Refused, match="paid`, which was renamed, moved or removed"):
             await client.at("desks", 1).call(old.Desk.get)
+
+
+async def test_a_query_of_a_part_falls_back_for_a_node_of_0_5_0(
+    load: Load, node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wrapped = []
+
+    def ignore_wrapper(data: bytes) -> tuple[list[str], bytes]:
+        wrapped.append(bool(split_expected(data)[0]))
+        return [], data
+
+    monkeypatch.setattr("raftify_ffi._replicated.queries.split_expected", ignore_wrapper)
+    module = load(DESKS, {"RECORD": "@dataclass\nclass Card:", "FIELD": "", "KEYWORDS": "version=1", "$": ""})
+    async with node(module) as raft, RaftServiceClient.connect(raft.addr) as client:
+        await raft.call(module.Till.take)
+        assert await client.at("desks", 1).call(module.Desk.get) == [module.Card(7, seats=2)]
+        assert wrapped == [True, False]
+        assert await anext(client.at("desks", 1).watch(module.Desk.get)) == [module.Card(7, seats=2)]
+        with pytest.raises(Refused, match="counters"):
+            await client.at("counters", 1).call(module.Desk.get)
 
 
 async def test_messages_name_the_difference_all_directories_and_older_backups(

@@ -417,6 +417,40 @@ async def test_marking_on_alarm_does_not_change_whether_it_is_a_command(load: Lo
     assert ("on_alarm" in replica.machine.interface.commands) == bool(decorator)
 
 
+BELL = """
+class Bell(Timed):
+    #part
+    def on_alarm(self, name: str) -> None: ...
+class Tower(Timed, version=1):
+    #field
+    #root
+    def on_alarm(self, name: str) -> None: ...
+"""
+ADDED_BELL = SECOND | {"#field": "bell: Annotated[Bell, Since(2)]"}
+
+
+@pytest.mark.parametrize("marker", [2, 3])
+async def test_the_handler_of_an_added_part_is_a_command_unless_it_was_marked_later(load: Load, marker: int) -> None:
+    replica = Replica(load(BELL).Tower)
+    marked = {"version=2": f"version={marker}", "#part": f"@command(changed={marker})"}
+    await deploy(replica, load(BELL, ADDED_BELL, marked).Tower)
+    await replica.upgrade(marker)
+    assert ("bell.on_alarm" in replica.machine.interface.part_commands) == (marker == 2)
+
+
+def test_handlers_that_are_marked_in_different_releases_keep_the_older_hashes(load: Load) -> None:
+    edits = [
+        ADDED_BELL,
+        {"version=2": "version=3", "#part": "@command(changed=3)"},
+        {"version=3": "version=4", "#root": "@command(changed=4)", "changed=3": "changed=4"},
+    ]
+    machines = [Machine(load(BELL, *edits[:count]).Tower()) for count in (1, 2, 3)]
+    for machine in machines:
+        version, announced = machine.supported_versions[-1]
+        assert machine.possible_hashes[version] == {announced}
+        assert announced in machines[-1].possible_hashes[version]
+
+
 def test_a_version_that_no_marker_names_is_not_proposed(load: Load) -> None:
     fourth = [PUBLIC, {"version=2": "version=4"}]
     obstacles = activation_obstacles(load(NOTES, *fourth, {"@command": "@command(changed=4)"}).Notes)
