@@ -155,6 +155,22 @@ def test_neither_a_new_python_nor_a_new_library_release_is_a_change(load: Load) 
     assert Comparison(Release(old), release(load(PROGRAM, {"clear()": "pop()"})), 1).of_code
 
 
+BELL = """
+class Bell(Timed, version=2):
+    rung: int = 0
+    def _own_alarms(self): return None
+    @command(changed=2)
+    def on_alarm(self, name: str) -> None: self.rung += 1
+"""
+
+
+def test_a_marked_on_alarm_has_the_hashes_of_release_0_5_0(load: Load) -> None:
+    versions = versions_of(load(BELL).Bell)
+    assert versions[2].digest[:8].hex() == "9e629aaaf9d60fbc"
+    sources = {name: body.source for name, body in fingerprint_of(versions).bodies(2).items()}
+    assert sources == {"Bell.on_alarm": "bb2e90566801", "Bell.pass_time": "015be4c905b6"}
+
+
 def test_a_migration_is_removed_together_with_the_older_markers(load: Load) -> None:
     first = "class Hotel(Replicated):\n    cents: int = 0\n    @command\n    def pay(self) -> None: self.cents += 1\n"
     second = first.replace("Replicated", "Replicated, version=2") + "    tax: Annotated[int, Since(2)] = 0\n"
