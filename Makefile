@@ -23,7 +23,10 @@ SETUP := $(DEVELOP) $(VENV)/.test-packages
 LINTERS := $(VENV)/lint/.packages
 LINT_BIN := $(abspath $(VENV))/lint/bin
 
-LIBRARY := libraftify_capi.$(if $(filter Darwin,$(shell uname)),dylib,so)
+IS_MACOS := $(filter Darwin,$(shell uname))
+# The library's name in cargo's output, and in the package, where it has the ABI version.
+CARGO_LIBRARY := libraftify_capi.$(if $(IS_MACOS),dylib,so)
+LIBRARY := libraftify_capi.$(if $(IS_MACOS),1.dylib,so.1)
 RUST_SOURCES := Cargo.toml Cargo.lock .cargo/config.toml \
 	$(shell find engine capi interop sqlite -name '*.rs' -o -name '*.[ch]' -o -name Cargo.toml)
 LOCK := tests/requirements.txt
@@ -73,7 +76,7 @@ docs: $(VENV)/docs/.packages ## start: build the documentation site in target/si
 
 clean: ## start: remove everything that the other targets created
 	rm -rf $(VENV) target build dist benches/out *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
-	rm -f raftify_ffi/$(LIBRARY) raftify_ffi/_native.py
+	rm -f raftify_ffi/libraftify_capi.* raftify_ffi/_native.py
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # ---- the other checks that .ci/run calls
@@ -141,9 +144,9 @@ $(VENV)/docs/.packages: packaging/site/requirements.txt | $(VENV)/.pip
 # The Rust tests enable the same feature, so they reuse these dependencies. The file is replaced by a rename, because a
 # running node may have the old one loaded.
 raftify_ffi/$(LIBRARY): $(RUST_SOURCES) | $(TOOLS)
-	@echo "==> Compiling the library without optimisation (about 3 minutes on two cores, the first time)"
+	@echo "==> Compiling the library without optimisation (3 to 4 minutes on two cores, the first time)"
 	cargo rustc --locked --package raftify-capi --lib --crate-type cdylib --features raftify-engine/paused-time
-	@cp $(CARGO_TARGET_DIR)/debug/$(LIBRARY) $(VENV)/$(LIBRARY)
+	@cp $(CARGO_TARGET_DIR)/debug/$(CARGO_LIBRARY) $(VENV)/$(LIBRARY)
 	@mv $(VENV)/$(LIBRARY) $@
 
 raftify_ffi/_native.py: raftify_ffi/_build_ffi.py include/raftify.h capi/raftify_sql.h | $(TOOLS)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import os
+import runpy
 import shutil
 import sysconfig
 from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.bdist_wheel import bdist_wheel
+from setuptools.command.build_py import build_py
 from setuptools_rust import Binding, RustExtension, Strip
 from setuptools_rust.build import build_rust
+
+# The package cannot be imported before it is built.
+LIBRARY_NAME = runpy.run_path("raftify_ffi/_util/package_files.py")["LIBRARY"].name
 
 
 def find_protoc() -> None:
@@ -26,7 +31,7 @@ def find_protoc() -> None:
 
 
 class BuildLibrary(build_rust):
-    """The library is not a Python extension, so it keeps its plain name, without an interpreter tag."""
+    """The library is not a Python extension, so its name has no interpreter tag."""
 
     def run(self) -> None:
         # `make setup` runs cargo itself, to show its progress.
@@ -35,10 +40,16 @@ class BuildLibrary(build_rust):
 
     def get_dylib_ext_path(self, ext: RustExtension, target_fname: str) -> str:
         path = Path(super().get_dylib_ext_path(ext, target_fname))
-        suffix = {"Darwin": ".dylib", "Windows": ".dll"}.get(
-            os.uname().sysname if hasattr(os, "uname") else "Windows", ".so"
-        )
-        return str(path.with_name(target_fname.rpartition(".")[2] + suffix))
+        return str(path.with_name(LIBRARY_NAME))
+
+
+class BuildPackage(build_py):
+    """Adds the headers for C and C++ to the package."""
+
+    def run(self) -> None:
+        super().run()
+        if not self.editable_mode:
+            self.copy_tree("include", os.path.join(self.build_lib, "raftify_ffi", "include"))
 
 
 class Wheel(bdist_wheel):
@@ -56,7 +67,7 @@ find_protoc()
 setup(
     rust_extensions=[
         RustExtension(
-            "raftify_ffi.libraftify_capi" if os.name != "nt" else "raftify_ffi.raftify_capi",
+            "raftify_ffi.libraftify_capi",
             path="capi/Cargo.toml",
             binding=Binding.NoBinding,
             args=["--locked"],
@@ -66,6 +77,6 @@ setup(
         )
     ],
     cffi_modules=["raftify_ffi/_build_ffi.py:ffibuilder"],
-    cmdclass={"build_rust": BuildLibrary, "bdist_wheel": Wheel},
+    cmdclass={"build_py": BuildPackage, "build_rust": BuildLibrary, "bdist_wheel": Wheel},
     zip_safe=False,
 )

@@ -10,11 +10,11 @@ from __future__ import annotations
 import importlib
 import json
 import os
-import sys
 from pathlib import Path
 from typing import Any, Final
 
 from .._errors import RaftError, error_from_json
+from .._util.package_files import IS_FROZEN, LIBRARY
 
 ABI_VERSION: Final = 1
 #: The structs passed between Python and the library, ordered by their number in `raftify_struct_layout`.
@@ -35,30 +35,23 @@ PATH_VARIABLE: Final = "RAFTIFY_FFI_LIBRARY"
 
 def library_path() -> Path:
     """Returns the path of the bundled library, unless the environment overrides it."""
-    named = os.environ.get(PATH_VARIABLE)
-    if named:
-        return Path(named)
-    suffix = {"darwin": ".dylib", "win32": ".dll"}.get(sys.platform, ".so")
-    prefix = "" if sys.platform == "win32" else "lib"
-    return Path(__file__).resolve().parents[1] / f"{prefix}raftify_capi{suffix}"
+    return Path(os.environ.get(PATH_VARIABLE) or LIBRARY)
 
 
 def _load() -> tuple[Any, Any]:
+    if IS_FROZEN:
+        remedy = "freeze the program again, with raftify_ffi installed in the same environment as PyInstaller"
+    else:
+        remedy = "install the package (pip install .), or in the source tree run: make setup"
     try:
         native = importlib.import_module("raftify_ffi._native")
     except ModuleNotFoundError as error:
-        raise ImportError(
-            "raftify_ffi/_native.py is missing: install the package (pip install .), or in the source tree run: "
-            "make setup"
-        ) from error
+        raise ImportError(f"raftify_ffi/_native.py is missing: {remedy}") from error
     path = library_path()
     try:
         library = native.ffi.dlopen(str(path))
     except OSError as error:
-        raise ImportError(
-            f"{path}: cannot load the library ({error}); install the package (pip install .), or in the source tree "
-            "run: make setup"
-        ) from error
+        raise ImportError(f"{path}: cannot load the library ({error}); {remedy}") from error
     check_library(native.ffi, library, path)
     return native.ffi, library
 

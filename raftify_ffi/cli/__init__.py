@@ -1,16 +1,13 @@
-"""`raftify_cli`: the command line, which looks into a node's directory, asks running nodes, and
-changes a cluster.
+"""`raftify_cli`: the command line, which runs nodes, inspects their directories, and queries and changes a cluster.
 
-This package has the arguments, tables, JSON output and exit codes. It has nothing that knows the
-disk format or the network protocol. That is in the library, reached through `raftify_ffi._ffi.offline`,
-`_import` and `_offline` (offline) and `RaftServiceClient` (online).
+This package has the arguments, tables, JSON output and exit codes. The disk format and the network protocol are in the
+native library, which it reaches through `raftify_ffi._ffi.offline` for directories, and through the clients for running
+nodes.
 
 Invariants:
 - Data goes to stdout, everything else to stderr.
 - A failure is one line (what failed, why, what to do next) and one of the exit codes of
   `_exit.ExitCode`.
-- Nothing on disk is written but by `import`, `recover`, `tls init`, `snapshot save` and `snapshot
-  restore`, and these change no file that is there.
 - `click` is not imported before a command runs, and `rich` not before it prints a table. A command
   imports only what it uses.
 """

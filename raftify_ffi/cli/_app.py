@@ -46,6 +46,7 @@ _COMMAND_MODULES: dict[str, dict[str, tuple[str, ...]]] = {
         "_verify": ("verify", "repair", "acknowledge"),
     },
     "Upgrade and migrate": {"_versions": ("version",), "_rehearse": ("rehearse",), "_import": ("import",)},
+    "Use other languages": {"_build_flags": ("build-flags",)},
 }
 
 

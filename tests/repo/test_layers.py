@@ -34,7 +34,7 @@ LAYERS = [
     ["_archive"],
     ["_run"],
     ["contrib", "dbapi", "testing"],
-    ["cli", "compat", "demo"],
+    ["_pyinstaller", "cli", "compat", "demo"],
 ]
 HEIGHT = {name: height for height, names in enumerate(LAYERS) for name in names}
 #: The same for the inside of the kit and of SQL, except that names in one row must not import each other.

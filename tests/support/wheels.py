@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+from locations import ROOT
 from processes import free_ports, run_command
 
 #: The seconds for a build or a download. This is a limit for one that hangs, not an expectation.
@@ -16,8 +18,8 @@ from raftify_ffi import Config, Raft
 for module in pkgutil.walk_packages(raftify_ffi.__path__, "raftify_ffi."):
     if module.name.startswith("raftify_ffi.contrib."):  # each needs its extra
         continue
-    # The first two run code when they are imported, the third is not a module, and the rest need other packages.
-    skipped = "__main__", "_build_ffi", "libraftify_capi", "_sqlalchemy", "_alembic", "gevent_support", "s3"
+    # The first two run code when they are imported, and the rest need other packages.
+    skipped = "__main__", "_build_ffi", "hook-raftify_ffi", "_sqlalchemy", "_alembic", "gevent_support", "s3"
     if module.name.rpartition(".")[2] not in skipped:
         importlib.import_module(module.name)
 
@@ -48,6 +50,13 @@ def run(command: list[str], directory: Path, environment: dict[str, str] | None 
     done = run_command(command, directory, environment, PATIENCE)
     assert done.returncode == 0, f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"
     return done.stdout
+
+
+def built_wheel() -> Path:
+    wheels = sorted((ROOT / "dist").glob("raftify_ffi-*.whl"))
+    if not wheels:
+        pytest.skip("there is no wheel in dist/; make wheel builds one")
+    return wheels[-1]
 
 
 def new_environment(python: str, directory: Path) -> Path:

@@ -132,7 +132,7 @@ $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	mkdir -p $(@D)
 	git archive $* | tar -xm -C $(@D)
 	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi $(OLDER_PROFILE) --target-dir $(dir $(@D))target
-	cp $(dir $(@D))target/debug/libraftify_capi.[sd][oy]* $(@D)/raftify_ffi
+	cp $(dir $(@D))target/debug/$(CARGO_LIBRARY) $(@D)/raftify_ffi
 	$(BIN)/python $(@D)/raftify_ffi/_build_ffi.py
 	@touch $@
 

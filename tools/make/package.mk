@@ -19,7 +19,7 @@ $(WHEEL): $(RUST_SOURCES) $(PYTHON_SOURCES) | $(TOOLS)
 	@touch $@
 
 symbols: $(WHEEL) ## step: check that the library contains none of the code in Cargo.lock that must not ship
-	interop/check_symbols.sh $(SHARED_LIB) $(wildcard $(CARGO_TARGET_DIR)/release/$(LIBRARY))
+	interop/check_symbols.sh $(SHARED_LIB) $(wildcard $(CARGO_TARGET_DIR)/release/$(CARGO_LIBRARY))
 
 # ---- environments with the wheel and all locked packages
 #

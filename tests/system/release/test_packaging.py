@@ -15,16 +15,18 @@ import tarfile
 import zipfile
 from collections.abc import Iterator
 from email.parser import HeaderParser
-from importlib.metadata import version
+from importlib.metadata import distributions, version
 from pathlib import Path, PurePosixPath
 
 import pytest
+from installed import example
 from locations import ROOT
-from processes import run_command
+from processes import free_ports, run_command
 from skips import need, not_applicable
-from wheels import installed, new_environment, run, smoke
+from wheels import built_wheel, installed, new_environment, run, smoke
 
 import raftify_ffi
+from raftify_ffi._util.package_files import LIBRARY
 
 OLDEST, NEWEST = 10, 14
 #: Everything that a plain install brings along.
@@ -46,10 +48,7 @@ NEEDED = {
 
 @pytest.fixture(scope="module")
 def wheel() -> Path:
-    wheels = sorted((ROOT / "dist").glob("raftify_ffi-*.whl"))
-    if not wheels:
-        pytest.skip("there is no wheel in dist/; make wheel builds one")
-    return wheels[-1]
+    return built_wheel()
 
 
 # ---- what is in the wheel
@@ -68,11 +67,19 @@ def test_the_wheel_is_one_for_every_python_of_its_platform(wheel: Path) -> None:
     assert others == {"_raftify_pytest.py"}, "nothing but the package and its pytest plugin"
     assert {"raftify_ffi/py.typed", "raftify_ffi/_native.py"} <= package
     kinds = {PurePosixPath(name).suffix for name in package}
-    assert kinds <= {".py", ".typed", ".so", ".dylib", ".html", ".css", ".js"}, kinds
+    assert kinds <= {".py", ".typed", LIBRARY.suffix, ".h", ".hpp", ".html", ".css", ".js"}, kinds
     page = {f"raftify_ffi/demo/{name}" for name in ("page.html", "page.css", "page.js", "drawings.js")}
     assert page <= package, "raftify_cli demo shows its page"
     assert {f"raftify_ffi/_monitor/{name}" for name in ("page.html", "page.css", "page.js", "base.css")} <= package
-    assert len([name for name in package if name.endswith((".so", ".dylib"))]) == 1
+    assert [name for name in package if "raftify_capi" in name] == [f"raftify_ffi/{LIBRARY.name}"]
+    assert {"raftify_ffi/include/raftify.h", "raftify_ffi/include/raftify.hpp"} <= package
+
+
+def test_the_wheel_registers_its_hook_with_pyinstaller(wheel: Path) -> None:
+    (distribution,) = distributions(path=[str(wheel)])
+    (entry_point,) = distribution.entry_points.select(group="pyinstaller40", name="hook-dirs")
+    (directory,) = entry_point.load()()
+    assert Path(directory, "hook-raftify_ffi.py").is_file()
 
 
 def test_a_plain_install_has_what_the_command_line_needs(wheel: Path) -> None:
@@ -91,8 +98,7 @@ def test_a_plain_install_has_what_the_command_line_needs(wheel: Path) -> None:
 def library(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("library")
     with zipfile.ZipFile(wheel) as archive:
-        (name,) = [name for name in archive.namelist() if name.endswith((".so", ".dylib"))]
-        return Path(archive.extract(name, directory))
+        return Path(archive.extract(f"raftify_ffi/{LIBRARY.name}", directory))
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads ELF symbols with nm")
@@ -123,6 +129,26 @@ def test_the_wheel_serves_on_every_python_that_is_installed(wheel: Path, tmp_pat
     assert installed(python) <= NEEDED
     smoke(python, tmp_path)
     assert run([str(python.parent / "raftify_cli"), "version"], tmp_path).strip() == raftify_ffi.__version__
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("name", ["with two spaces", "Zoë's, (old)"])
+def test_c_and_cpp_programs_link_to_the_installed_wheel(wheel: Path, tmp_path: Path, name: str) -> None:
+    need("cc", "c++")
+    python = new_environment(sys.executable, tmp_path / name)
+    run([str(python), "-m", "pip", "install", "--quiet", "--no-compile", str(wheel)], tmp_path)
+    (package,) = tmp_path.glob("*/lib/*/site-packages/raftify_ffi")
+    (tmp_path / "sum.c").write_text(example(package, f"127.0.0.1:{free_ports(1)[0]}"))
+    shutil.copy(ROOT / "examples" / "cpp" / "kv.cpp", tmp_path)
+
+    script = """
+        raftify_cli build-flags | xargs cc -o sum sum.c
+        ./sum
+        eval "c++ -std=c++17 -c kv.cpp $(raftify_cli build-flags --cflags)"
+        eval "c++ -pthread -o kv kv.o $(raftify_cli build-flags --libs)"
+    """
+    assert run(["sh", "-ec", script], tmp_path, {"PATH": f"{python.parent}:{os.environ['PATH']}"}) == "the sum is 7\n"
+    assert "ID DIRECTORY PORT" in run_command(["./kv"], tmp_path).stderr
 
 
 # ---- from source
@@ -162,7 +188,9 @@ def test_the_sdist_holds_all_that_a_build_needs_and_nothing_that_was_built(sdist
         "Cargo.toml", "Cargo.lock", "LICENSE-MIT", "LICENSE-APACHE", "README.md", "include/raftify.h", "setup.py",
         "engine/Cargo.toml", "capi/Cargo.toml", "interop/Cargo.toml", "raftify_ffi/py.typed",
     } <= names  # fmt: skip
-    built = {name for name in names if name.endswith((".so", ".pyc", "_native.py")) or "target" in name.split("/")}
+    built = {
+        name for name in names if name.endswith((".so", ".so.1", ".pyc", "_native.py")) or "target" in name.split("/")
+    }
     assert built == set()
 
 
