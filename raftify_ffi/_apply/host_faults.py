@@ -15,14 +15,13 @@ import threading
 import traceback
 from concurrent.futures import BrokenExecutor
 from itertools import pairwise
-from pathlib import Path
 from types import FrameType
 from typing import Final
 
+from .._util.package_files import CODE_PREFIX
 from .interpreter_settings import SETTINGS_AT_START, InterpreterSettings
 
 _RAISE: Final = opcode.opmap["RAISE_VARARGS"]
-_PACKAGE_DIRECTORY: Final = f"{Path(__file__).parents[1]}/"
 
 _CLOSE_FIRST: Final = "close the node before the program ends, and before you close anything that its store uses"
 _CREATE_ON_LOOP: Final = "create the store's asyncio objects on the node's event loop"
@@ -136,7 +135,7 @@ def _is_from_signal_handler(error: BaseException) -> bool:
     """
     caller = error.__traceback__
     while caller is not None and (callee := caller.tb_next) is not None:
-        is_ours = callee.tb_frame.f_code.co_filename.startswith(_PACKAGE_DIRECTORY)
+        is_ours = callee.tb_frame.f_code.co_filename.startswith(CODE_PREFIX)
         if not is_ours and _is_signal_handler(callee.tb_frame, caller.tb_frame):
             return True
         caller = callee

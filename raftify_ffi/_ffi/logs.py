@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 from collections.abc import Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from typing import Any, Final
 
-from .._legacy import loggers as legacy_loggers
 from .._legacy.loggers import Slogger
 from .._util.escape import escape, escape_traceback
 from .._util.monkey_patching import handle_in_greenlet
+from .._util.package_files import CODE_PREFIX
 
 TRACE: Final = 5
 #: How often a node checks its loggers for a changed level, in seconds.
@@ -36,13 +35,13 @@ _LEVEL_BY_NAME: Final = {
     "critical": logging.CRITICAL,
     "crit": logging.CRITICAL,
 }
-_PACKAGE_DIR: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_LEGACY_LOGGERS_FILE: Final = f"{CODE_PREFIX}_legacy/loggers.py"
 
 
 def _prepare_record(record: logging.LogRecord) -> bool:
     """A logging filter for this package's records. It escapes control characters in their message and traceback, and
     ensures that they have `node_id` and `term`."""
-    if not record.pathname.startswith(_PACKAGE_DIR) or record.pathname == legacy_loggers.__file__:
+    if not record.pathname.startswith(CODE_PREFIX) or record.pathname == _LEGACY_LOGGERS_FILE:
         return True  # the application's own record, on a logger that it shares with a node
     for name in ("node_id", "term"):
         vars(record).setdefault(name, None)

@@ -12,9 +12,7 @@ for code without source, and can only be compared within one Python version.
 from __future__ import annotations
 
 import enum
-import functools
 import sys
-import sysconfig
 import typing
 from collections.abc import Iterator
 from contextlib import suppress
@@ -24,6 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ..._util.canonical import ordered
+from ..._util.module_origins import is_installed, is_standard
 from ..codec.added_values import types_within
 from ..codec.annotations import kind_at
 from ..codec.values import Codec
@@ -104,9 +103,9 @@ class Application:
         """Returns whether a module belongs to the application."""
         package = (module or "").partition(".")[0]
         file = getattr(sys.modules.get(module or ""), "__file__", None)
-        if package == PACKAGE or _is_standard(package, file):
+        if package == PACKAGE or is_standard(package, file):
             return False
-        return package in self._packages or not (file and ("site-packages" in file or "dist-packages" in file))
+        return package in self._packages or not is_installed(package, file)
 
     def bodies(self) -> dict[str, Body]:
         return dict([*self._commands(), *self._activations(), *self._defaults()])
@@ -234,12 +233,3 @@ def _of_value(value: Any) -> Body:
 def _of_encoded(data: bytes, version: int) -> Body:
     text = short_hash([data.hex()])
     return Body(text, text, activation=version)
-
-
-def _is_standard(package: str, file: str | None) -> bool:
-    return package in sys.stdlib_module_names and (file is None or file.startswith(_standard_library()))
-
-
-@functools.cache
-def _standard_library() -> str:
-    return sysconfig.get_path("stdlib")

@@ -5,10 +5,13 @@ from __future__ import annotations
 import ast
 import functools
 import linecache
+import os
 import types
 import typing
 import warnings
 from typing import Any
+
+from ..._util.package_files import IS_FROZEN
 
 
 class Source(typing.NamedTuple):
@@ -20,6 +23,8 @@ class Source(typing.NamedTuple):
 
 
 def source_of(file: str, names: dict[str, Any]) -> Source | None:
+    if IS_FROZEN and not os.path.isabs(file):  # the result would depend on the working directory
+        return None
     linecache.checkcache(file)
     text = "".join(linecache.getlines(file, names)) if file else ""
     return _parsed(text) if text else None

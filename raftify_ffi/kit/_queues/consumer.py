@@ -8,7 +8,6 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from ..._errors import InvalidArgument, QuotaExceeded
@@ -16,6 +15,7 @@ from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._util.cancel_scope import CancelScope, finishes
+from ..._util.package_files import CODE_PREFIX
 from .._common.errors import LeaseLost, QueueEmpty, unavailable
 from .._common.namespace import Namespace
 from .._common.releases import RELEASE_WAIT_S
@@ -30,8 +30,6 @@ from .stall_guard import StallGuard
 
 T = TypeVar("T")
 
-#: The directory of this package.
-_PACKAGE_DIR: Final = str(Path(__file__).parents[2])
 #: The default lease: how many seconds a worker has a job without renewal.
 DEFAULT_LEASE_S: Final = 30.0
 #: How often a waiting worker checks its `until` event.
@@ -287,7 +285,7 @@ async def _end_of(until: Event) -> None:
 def warn(job: Job[Any], error: BaseException) -> None:
     """Logs why a job failed, with the traceback if it includes the user's code."""
     files = (frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__))
-    shown = error if any(not file.startswith(_PACKAGE_DIR) for file in files) and _can_be_written(error) else None
+    shown = error if any(not file.startswith(CODE_PREFIX) for file in files) and _can_be_written(error) else None
     text = "%s failed on attempt %d: %s: %s"
     reason = printable(str(error))
     raft_log.warning(text, job, job.attempt, type(error).__name__, reason, exc_info=shown)
