@@ -1,8 +1,8 @@
 # `make demo` and `make test` each work in a fresh clone. They need Rust, a C compiler, make and Python 3.10 or newer.
 # `make help` lists all targets, including those in tools/make/.
 
-SHELL := /bin/bash
-.SHELLFLAGS := -euo pipefail -c
+# macOS has make 3.81, which ignores .SHELLFLAGS.
+SHELL := /bin/bash -euo pipefail
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-print-directory
@@ -47,7 +47,8 @@ include $(addprefix tools/make/,package.mk rust.mk deep.mk bench.mk maintain.mk)
 .PHONY: help setup demo test lint test-rust test-cluster test-system docs clean quick-lint py-lint py-types repo-checks
 
 # A target is listed with the comment `## GROUP: what it does`.
-list = echo; echo "$(2)"; sed -nE 's/^([a-z-]+):.*\#\# $(1): /  \1\t/p' $(MAKEFILE_LIST) | expand -t 22
+list = echo; echo "$(2)"; sed -nE 's/^([a-z-]+):.*\#\# $(1): /\1 /p' $(MAKEFILE_LIST) | \
+	while read -r target text; do printf '  %-19s %s\n' "$$target" "$$text"; done
 
 help:
 	@$(call list,start,Start here)

@@ -23,7 +23,8 @@ def node_memory(local_members: int) -> int:
 def mapped_limits() -> list[int]:
     """Returns the limits that count mapped memory, such as the unused part of a thread's stack."""
     rlimits = (resource.getrlimit(which)[0] for which in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
-    return [limit for limit in rlimits if limit > 0]
+    # "Unlimited" is negative on Linux, and positive on macOS.
+    return [limit for limit in rlimits if limit > 0 and limit != resource.RLIM_INFINITY]
 
 
 def _resident_limit() -> int:

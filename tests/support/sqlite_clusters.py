@@ -12,6 +12,7 @@ from typing import Any
 
 from harness import url_of
 from polling import TIMEOUT
+from sqlite_files import connect_beside_node
 
 from raftify_ffi import RaftServiceClient
 from raftify_ffi._calls.caller import caller_of
@@ -44,14 +45,14 @@ def intercept(client: RaftServiceClient, network: Callable[[Request, Send], Awai
 
 def rows_of(path: Path) -> list[str]:
     """Returns what a file has, without the library's own table."""
-    with closing(sqlite3.connect(path)) as db:
+    with closing(connect_beside_node(path)) as db:
         return [line for line in db.iterdump() if "_raftify" not in line]
 
 
 def pages_of(path: Path) -> str:
     """Returns a hash of a file's pages, without the header, which has fields that each node sets for itself."""
     copy = path.with_suffix(".copy")
-    with closing(sqlite3.connect(path)) as db, closing(sqlite3.connect(copy)) as target:
+    with closing(connect_beside_node(path)) as db, closing(sqlite3.connect(copy)) as target:
         db.backup(target)
     data = copy.read_bytes()
     copy.unlink()

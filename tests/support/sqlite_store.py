@@ -9,6 +9,8 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
+from sqlite_files import connect_beside_node
+
 from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._capacity.plan import AMPLE_PLAN, NodePlan
@@ -113,7 +115,7 @@ class Alone:
 
     def rows(self) -> list[str]:
         """Returns what another program sees in the file, but for the library's own table."""
-        with closing(sqlite3.connect(self.path)) as db:
+        with closing(connect_beside_node(self.path)) as db:
             # Newer Pythons check the foreign keys before a dump, which fails if a test has declared an invalid one.
             db.set_authorizer(
                 lambda _, name, *__: sqlite3.SQLITE_IGNORE if name == "foreign_key_check" else sqlite3.SQLITE_OK

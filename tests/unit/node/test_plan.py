@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from raftify_ffi import Config
-from raftify_ffi._capacity.host import cgroup_limits
+from raftify_ffi._capacity.host import cgroup_limits, mapped_limits
 from raftify_ffi._capacity.plan import DiskPlan, MemoryPlan
 from raftify_ffi._ffi.config import NativeConfig
 
@@ -78,6 +78,13 @@ def test_cgroup_limits(tmp_path: Path, groups: str, files: dict[str, str], expec
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert list(cgroup_limits(tmp_path)) == expected
+
+
+@pytest.mark.parametrize("unlimited", [-1, 2**63 - 1], ids=["Linux", "macOS"])
+def test_an_unlimited_resource_is_not_a_limit(monkeypatch: pytest.MonkeyPatch, unlimited: int) -> None:
+    monkeypatch.setattr("resource.RLIM_INFINITY", unlimited)
+    monkeypatch.setattr("resource.getrlimit", lambda _: (unlimited, unlimited))
+    assert mapped_limits() == []
 
 
 def test_the_shares_of_the_disk_add_up_to_less_than_the_whole() -> None:

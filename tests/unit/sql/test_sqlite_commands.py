@@ -459,13 +459,13 @@ async def test_a_checkpoint_syncs_the_database_although_commands_go_on(
     db: Alone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await db.run("CREATE TABLE t (v)")
-    synced: list[str] = []
-    monkeypatch.setattr(os, "fsync", lambda file: synced.append(os.readlink(f"/proc/self/fd/{file}")))
+    synced: list[int] = []
+    monkeypatch.setattr(os, "fsync", lambda file: synced.append(os.fstat(file).st_ino))
     checkpoints = db.store._node.opened.writer._checkpoints
     for _ in range(2):
         await db.run("INSERT INTO t VALUES (1)")
         await asyncio.to_thread(checkpoints.make)
-        assert synced.pop() == str(db.path) and not synced
+        assert synced.pop() == db.path.stat().st_ino and not synced
 
 
 @pytest.mark.parametrize(
