@@ -4,8 +4,9 @@
 # Usage: dist.sh PYTHON WHEEL PLACE TARGET...
 #
 # WHEEL is the package built for this machine; only its library is replaced. PYTHON must have the packages in
-# requirements.txt. TARGET is a Rust target name, such as aarch64-unknown-linux-musl.
+# requirements.txt. TARGET is a Rust target name, such as aarch64-unknown-linux-musl or aarch64-apple-darwin.
 set -euo pipefail
+[ "$(uname)" = Linux ] || { echo "make dist needs Linux's tools; to build for this machine, run: make wheel" >&2; exit 2; }
 
 python=$1 wheel=$2 place=$3
 shift 3
@@ -14,6 +15,7 @@ built=$(realpath -ms "${CARGO_TARGET_DIR:-$top/target}")
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$top/Cargo.toml")
 # The oldest C library that Rust's standard library supports.
 glibc=2.17
+export MACOSX_DEPLOYMENT_TARGET=11.0
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 PATH=$(dirname "$python"):$PATH
@@ -21,16 +23,18 @@ mkdir -p "$place"
 
 for target in "$@"; do
     machine=${target%%-*}
+    cargo_name=libraftify_capi.so wheel_name=libraftify_capi.so.1 crate_types=cdylib,staticlib
     case $target in
     *-linux-gnu) exact=$target.$glibc tag=manylinux_${glibc/./_}_$machine.manylinux2014_$machine ;;
     *-linux-musl) exact=$target tag=musllinux_1_2_$machine ;;
-    *) echo "$target: only Linux is built here, such as $(uname -m)-unknown-linux-gnu" >&2; exit 2 ;;
+    aarch64-apple-darwin)
+        exact=$target tag=macosx_${MACOSX_DEPLOYMENT_TARGET/./_}_arm64
+        cargo_name=libraftify_capi.dylib wheel_name=libraftify_capi.1.dylib crate_types=cdylib
+        ;;
+    *) echo "$target: only Linux and Apple silicon are built here, such as $(uname -m)-unknown-linux-gnu" >&2; exit 2 ;;
     esac
-    rust=$(rustc --print sysroot)/lib/rustlib/$target/lib
-    if [ ! -d "$rust" ] && ! rustup target add "$target"; then
-        echo "Rust's standard library for $target is missing: install it with the Rust of https://rustup.rs" >&2
-        exit 1
-    fi
+    rustc=$("$top/packaging/find_rustc.sh" "$target")
+    rust=$("$rustc" --print target-libdir --target "$target")
 
     # Messages name source files by crate, not by their path on this machine. Build scripts generate some of them in
     # $built.
@@ -40,16 +44,18 @@ for target in "$@"; do
     done
     # A shared library for musl uses the host program's C library.
     case $target in *-musl) flags+=(-C target-feature=-crt-static) ;; esac
-    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") cargo-zigbuild rustc --manifest-path "$top/capi/Cargo.toml" \
-        --locked --lib --release --crate-type cdylib,staticlib --target "$exact"
-    library=$built/$target/release/libraftify_capi.so
+    RUSTC=$rustc CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") cargo-zigbuild rustc \
+        --manifest-path "$top/capi/Cargo.toml" --locked --lib --release --crate-type "$crate_types" --target "$exact"
+    library=$built/$target/release/$cargo_name
     "$top/interop/check_symbols.sh" "$library"
 
     # The static library needs the target's linker. Debian has one for each target, such as
     # binutils-aarch64-linux-gnu.
     static=() tools=
     [ "$machine" = "$(uname -m)" ] || tools=$machine-linux-gnu-
-    if command -v "${tools}ld" >/dev/null; then
+    if [ "$crate_types" = cdylib ]; then
+        echo "$target: without the static library, which is for Linux only" >&2
+    elif command -v "${tools}ld" >/dev/null; then
         static=("$work/libraftify_capi.a")
         # GCC's unwinder needs glibc, so the musl build bundles its own.
         LD=${tools}ld OBJCOPY=${tools}objcopy AR=${tools}ar "$top/packaging/own_symbols.sh" \
@@ -63,7 +69,9 @@ for target in "$@"; do
 
     rm -rf "$work/wheel"
     "$python" -m wheel unpack --dest "$work/wheel" "$wheel"
-    install -m 755 "$library" "$work"/wheel/*/raftify_ffi/libraftify_capi.so
+    package=$work/wheel/raftify_ffi-$version/raftify_ffi
+    rm "$package"/libraftify_capi.*
+    install -m 755 "$library" "$package/$wheel_name"
     "$python" -m wheel pack --dest-dir "$work/wheel" "$work"/wheel/*/
     "$python" -m wheel tags --remove --platform-tag "$tag" "$work"/wheel/*.whl
     mv "$work"/wheel/*.whl "$place"

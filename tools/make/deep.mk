@@ -2,7 +2,7 @@
 
 .PHONY: test-deep deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging
 .PHONY: deep-languages deep-upgrades deep-integrations known-bugs soak fuzz memcheck sanitize test-dist test-upstream
-.PHONY: test-older test-integrations test-raftify-py
+.PHONY: test-older test-integrations test-raftify-py check-macos check-workflows
 
 DEEP_PARTS := deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging deep-languages \
 	deep-upgrades deep-integrations
@@ -58,7 +58,7 @@ deep-known-bugs: known-bugs $(OPTIMISED) ## deep: check that both simulators and
 
 deep-memory: memcheck sanitize ## deep: the C ABI under valgrind and AddressSanitizer
 
-deep-packaging: dist ## deep: the source distribution, the wheels on every Python, `make install`, and the fuzz targets' build
+deep-packaging: check-workflows check-macos dist ## deep: the workflows, the source distribution, the wheels, PyInstaller, `make install`, and the fuzz targets' build
 	$(PYTEST) -m deep $(PACKAGING)
 	cd $(VENV) && $(OPTIMISED_BIN)/mypy --strict -p raftify_ffi
 	cargo check --manifest-path fuzz/Cargo.toml --locked
@@ -107,6 +107,14 @@ memcheck: $(TOOLS) ## deep: run the C ABI tests under valgrind, if it is install
 
 sanitize: $(OPTIMISED) ## deep: run the library, and C, C++ and Python programs that use it, under AddressSanitizer
 	capi/tests/sanitize.sh $(OPTIMISED_BIN)/python
+
+check-macos: $(CROSS_TOOLS) $(LINTERS) ## deep: type-check the Rust and the Python code for macOS
+	rustc=$$(packaging/find_rustc.sh $(APPLE_SILICON)); RUSTC=$$rustc PATH="$(OPTIMISED_BIN):$$PATH" \
+		cargo-zigbuild check --locked --package raftify-capi --target $(APPLE_SILICON)
+	$(LINT_BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+
+check-workflows: ## deep: check the GitHub workflows with actionlint
+	tools/run_tool.sh actionlint=1.7.12 .github/workflows/*.yml
 
 test-dist: dist ## deep: test the output of `make dist` as a user would use it
 	$(PYTEST) -n 0 tests/system/release/test_dist.py

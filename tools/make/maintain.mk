@@ -1,23 +1,38 @@
 # Generated files, and reports on the code.
 
-.PHONY: lock header blocking reference lines coverage
+.PHONY: lock audit header blocking reference lines coverage
 
 UPGRADE ?= --upgrade
 COMPILE = $(BIN)/uv pip compile --system-certs --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
 RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits s3 sqlalchemy testing tls toml,--extra $(extra)) pyproject.toml
 
 # The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
-lock: | $(VENV)/.pip ## maintain: lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
+lock: | $(VENV)/.pip ## maintain: lock the dependencies of the tests and the tools, with hashes (UPGRADE= keeps the current versions)
 	@$(call pip_install,$(VENV)) --constraint $(LOCK) uv
 	$(RESOLVE) --group all $(UPGRADE) --universal --generate-hashes --output-file tests/requirements.txt
 	$(RESOLVE) --resolution lowest-direct --no-deps | $(RESOLVE) --group all --constraints - \
 		$(UPGRADE) --generate-hashes --output-file tests/requirements-lowest.txt
+	$(COMPILE) packaging/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/requirements.txt
+	$(COMPILE) packaging/audit/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/audit/requirements.txt
 	$(COMPILE) packaging/site/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/site/requirements.txt
 	$(COMPILE) tests/integrations/build-constraints.in $(UPGRADE) --universal --generate-hashes \
 		--output-file tests/integrations/build-constraints.txt
 	$(COMPILE) tests/integrations/applications.in $(UPGRADE) --universal --generate-hashes \
 		--output-file tests/integrations/applications.txt
 	$(COMPILE) tests/integrations/wagtail.in $(UPGRADE) --universal --generate-hashes --output-file tests/integrations/wagtail.txt
+
+$(VENV)/audit/.packages: packaging/audit/requirements.txt | $(VENV)/.pip
+	@$(call create_env,$(BIN)/python,$<)
+
+# Both audits run, even if the first fails.
+audit: $(VENV)/audit/.packages ## maintain: look up Cargo.lock and tests/requirements.txt in the advisory databases; it needs the internet
+	@failed=; \
+	tools/run_tool.sh cargo-audit=0.22.1 audit $(CARGO_AUDIT_ARGS) || failed=" Cargo.lock"; \
+	$(<D)/bin/pip-audit --strict --disable-pip --progress-spinner off --requirement $(LOCK) $(PIP_AUDIT_ARGS) || failed="$$failed $(LOCK)"; \
+	for file in $$failed; do \
+		echo "audit: $$file did not pass: it has a vulnerable package, or its advisory database was unreachable. See above" >&2; \
+	done; \
+	[ -z "$$failed" ]
 
 header: $(TOOLS) ## maintain: regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test $(RUST) --test header

@@ -1,6 +1,6 @@
 # The optimised build: the wheel, the environments that have it installed, and the packages for other languages.
 
-.PHONY: wheel symbols py-test py-smoke static install dist
+.PHONY: wheel symbols py-test py-smoke static install dist sdist release
 
 # The wheel is in dist/, and is unpacked beside this file.
 WHEEL := $(CARGO_TARGET_DIR)/wheel/.built
@@ -72,7 +72,7 @@ STATIC ?= $(if $(filter Linux,$(shell uname)),yes,no)
 STATIC_LIB ?= $(CARGO_TARGET_DIR)/static/libraftify_capi.a
 PROFILE ?= release
 
-static: $(STATIC_LIB) ## package: build the library for static linking (takes a few minutes)
+static: $(STATIC_LIB) ## package: build the library for static linking (a second optimised build)
 
 $(STATIC_LIB): $(RUST_SOURCES) | $(TOOLS)
 	cargo rustc --package raftify-capi --locked --lib $(if $(filter release,$(PROFILE)),--release) --crate-type staticlib -- $(RUSTCFLAGS)
@@ -85,8 +85,25 @@ install: $(WHEEL) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## package: instal
 	if [ -z "$(DESTDIR)" ] && [ "$$(id -u)" = 0 ] && ldconfig -NXv 2>/dev/null | grep "^$(PREFIX)/lib:" >/dev/null; then ldconfig; fi
 
 # The platforms to build packages for, as Rust target names.
-DIST ?= $(foreach libc,gnu musl,$(shell uname -m)-unknown-linux-$(libc))
+APPLE_SILICON := aarch64-apple-darwin
+linux_targets = $(1)-unknown-linux-gnu $(1)-unknown-linux-musl
+DIST ?= $(call linux_targets,$(shell uname -m)) $(APPLE_SILICON)
+RELEASE_DIST ?= $(call linux_targets,x86_64) $(call linux_targets,aarch64) $(APPLE_SILICON)
 
-dist: $(OPTIMISED) ## package: build wheels, and archives for other languages, in dist/release; they support older systems and musl
-	@$(call pip_install,$(<D)) --require-hashes --requirement packaging/requirements.txt
+CROSS_TOOLS := $(ENVS)/default/.cross-tools
+$(CROSS_TOOLS): $(ENVS)/default/.packages packaging/requirements.txt
+	@$(call pip_install,$(@D)) --require-hashes --requirement packaging/requirements.txt
+	@touch $@
+
+dist: $(OPTIMISED) $(CROSS_TOOLS) ## package: build wheels, and archives for other languages, in dist/release: for older Linux systems, musl and Apple silicon
 	packaging/dist.sh $(OPTIMISED_BIN)/python dist/raftify_ffi-*.whl dist/release $(DIST)
+
+sdist: $(TOOLS) ## package: build the source distribution in dist/release
+	@$(BIN)/uv build --sdist --out-dir dist/release --python $(VENV) --no-build-isolation --config-setting=--global-option=--quiet
+
+# The other tests of these packages need an emulator and musl's loader.
+release: ## package: check TAG, then build and test the sdist and the wheels for every platform in dist/release; it uploads nothing
+	@packaging/check_tag.sh "$${TAG:-}"
+	rm -rf dist/release
+	@$(MAKE) test-dist DIST="$(RELEASE_DIST)" PYTEST_ARGS="-k 'wheel or library'"
+	@$(MAKE) sdist

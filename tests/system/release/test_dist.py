@@ -14,6 +14,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +24,8 @@ from installed import ROOT, TARGET, example
 from processes import free_ports, run_command
 from skips import need, not_applicable
 from wheels import installed, new_environment, smoke
+
+from raftify_ffi._ffi.library import lib
 
 RELEASE = ROOT / "dist" / "release"
 
@@ -153,3 +156,30 @@ def test_its_wheel_serves_in_a_fresh_environment(target: Target, tmp_path: Path)
     assert done.returncode == 0, done.stderr
     assert "raftify_ffi" in installed(python)
     smoke(python, tmp_path)
+
+
+def test_the_wheel_for_apple_silicon_has_what_macos_needs_to_load_it(tmp_path: Path) -> None:
+    wheel = next(RELEASE.glob("raftify_ffi-*-py3-none-macosx_*_arm64.whl"), None)
+    if wheel is None:
+        not_applicable("make dist has made nothing for Apple silicon")
+    from macholib import MachO, SymbolTable, mach_o  # `make dist` installs it
+
+    with zipfile.ZipFile(wheel) as archive:
+        (name,) = [name for name in archive.namelist() if "raftify_capi" in name]
+        library = MachO.MachO(archive.extract(name, tmp_path))
+    (image,) = library.headers
+    commands = {load.cmd: (command, data) for load, command, data in image.commands}
+
+    assert name == "raftify_ffi/libraftify_capi.1.dylib"
+    assert commands[mach_o.LC_ID_DYLIB][1].rstrip(b"\0") == b"@rpath/libraftify_capi.1.dylib"
+    assert mach_o.CPU_TYPE_NAMES[image.header.cputype] == "ARM64"
+    assert mach_o.LC_CODE_SIGNATURE in commands, "Apple silicon loads no unsigned code"
+    oldest_macos = commands[mach_o.LC_BUILD_VERSION][0].minos >> 16
+    assert f"macosx_{oldest_macos}_0_" in wheel.name
+
+    needed = [path for _, _, path in image.walkRelocatables()]
+    assert needed and all(path.startswith("/usr/lib/") for path in needed)
+    assert len(needed) == len(set(needed)), "macOS rejects a library that is linked twice"
+
+    exported = {symbol.decode().removeprefix("_") for _, symbol in SymbolTable.SymbolTable(library).extdefsyms}
+    assert {name for name in dir(lib) if name.startswith("raftify_")} <= exported
