@@ -85,16 +85,18 @@ def record_archived_code(directory: str, runs: Iterable[tuple[str, int]]) -> Non
         _write(Path(directory, _FILE_NAME), msgspec.json.encode(history))
 
 
-def record_recovered_code(directory: str, source: str) -> None:
-    """Gives a recovered directory the record of the one that it was built from, if that has any."""
-    file = next(Path(source).glob(f"node-*/{_FILE_NAME}"), Path(source, _FILE_NAME))  # it may be a `log_dir`
-    try:
-        history = msgspec.json.decode(file.read_bytes(), type=_History)
-    except (OSError, msgspec.MsgspecError):
-        return
-    if history.runs:
-        history.is_restored = True
-        _write(Path(directory, _FILE_NAME), msgspec.json.encode(history))
+def record_recovered_code(directory: str, sources: Iterable[str]) -> None:
+    """Gives a recovered directory the record of the first source that has one. A new node may have a log, but no record."""
+    for source in sources:
+        file = next(Path(source).glob(f"node-*/{_FILE_NAME}"), Path(source, _FILE_NAME))  # it may be a `log_dir`
+        try:
+            history = msgspec.json.decode(file.read_bytes(), type=_History)
+        except (OSError, msgspec.MsgspecError):
+            continue
+        if history.runs:
+            history.is_restored = True
+            _write(Path(directory, _FILE_NAME), msgspec.json.encode(history))
+            return
 
 
 def _write(path: Path, data: bytes) -> None:

@@ -325,7 +325,7 @@ def _recover(
         _render.confirm("Create the new cluster?", "add --yes to confirm")
     report = rebuilt(newest, into, members, None, "", skip=skip or 0)
     for directory in report["directories"]:
-        record_recovered_code(directory, newest)
+        record_recovered_code(directory, [newest, *directories])
     if _render.wants_json(output):
         _render.print_json({"from": newest, **report})
         return

@@ -299,6 +299,13 @@ class Operator:
 
     async def _recover(self) -> None:
         """Replaces the cluster by one that is built from the directories of a majority, and does not start it."""
+        # Until a new or restored cluster has applied a command, its nodes may have recorded no release.
+        name = f"recovery {len(self._releases)}"
+        await self.cluster[1].raft.call(self._releases[-2].module.Shop.remind, name)
+        self._clients.model.alarms.add(name)
+        for node in self.cluster.nodes:
+            await node.raft.read(timeout=TIMEOUT)
+
         await asyncio.gather(*(node.kill(settle=False) for node in self.cluster.nodes))
         (self._directory / "data").rename(self._directory / "lost")
         survivors = [f"lost/node-{node.id}" for node in self._draws.sample(self.cluster.nodes, 2)]

@@ -318,11 +318,19 @@ async def test_a_deployment_with_downtime_replays_nothing(load: Load, node: Node
     assert await sell(node, old, changed_code="refuse") == 41
 
 
-async def test_a_recovered_node_knows_which_release_applied_its_log(load: Load, node: Node, tmp_path: Path) -> None:
+@pytest.mark.parametrize("sources", [["node-1"], ["node-1", "older"]])
+async def test_a_recovered_node_knows_which_release_applied_its_log(
+    load: Load, node: Node, tmp_path: Path, sources: list[str]
+) -> None:
     old = load(PROGRAM)
     async with node(old, shutdown_snapshot_timeout=0) as raft:
         await raft.call(old.Till.sell, 10)
-    answer(raftify_cli(tmp_path, "recover", "node-1", "--peers", f"1={raft.addr}", "--yes"))
+    if "older" in sources:  # the directory with the newest log has no record
+        shutil.copytree(tmp_path / "node-1", tmp_path / "older")
+        async with node(old, shutdown_snapshot_timeout=0) as raft:
+            await raft.call(old.Till.sell, 0)
+        (tmp_path / "node-1" / "code.json").unlink()
+    answer(raftify_cli(tmp_path, "recover", *sources, "--peers", f"1={raft.addr}", "--yes"))
     shutil.rmtree(tmp_path / "node-1")
     (tmp_path / "recovered" / "node-1").rename(tmp_path / "node-1")
 
