@@ -137,10 +137,10 @@ class Queries:
             del self._shared[query]
         if self._running.pop(token, None) is None or answer.cancelled():
             return
-        try:
-            self._answered(token, answer.result())
-        except BaseException as error:
+        if (error := answer.exception()) is not None:
             self._failed(token, error)
+        else:
+            self._reply(token, answer.result(), failed=False)
 
     def _task_ended(self, token: int, answer: Awaitable[Any], _: object) -> None:
         del self._running[token]

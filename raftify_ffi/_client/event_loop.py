@@ -13,20 +13,25 @@ import selectors
 import time
 import weakref
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from .._ffi.gil import discard_bytes, write_byte
-from .._util.monkey_patching import original
+from .._util.monkey_patching import original, uses_gevent
 
 #: While callbacks are ready, the event loop polls its descriptors at most this often, in seconds.
 _POLL_INTERVAL_S: Final = 0.001
 
+# gevent deletes the selectors for `epoll` and `kqueue`. eventlet and some builds for macOS lack `poll` as well.
+if TYPE_CHECKING or hasattr(selectors, "PollSelector"):
+    from selectors import PollSelector as _BaseSelector
+else:
+    from selectors import SelectSelector as _BaseSelector
 
-class _Selector(selectors.PollSelector):
-    """Uses `poll`, because gevent deletes the selectors for `epoll` and `kqueue`."""
 
+class _Selector(_BaseSelector):
     def __init__(self) -> None:
-        self._selector_cls = original(select, "poll")
+        if uses_gevent():
+            self._selector_cls = original(select, "poll")
         super().__init__()
         self._polled_at = 0.0
 

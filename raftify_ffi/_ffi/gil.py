@@ -33,24 +33,27 @@ def keeping_gil(function: Any) -> Callable[..., int]:
     """
     if _libc is None:
         return function  # type: ignore[no-any-return]
+
     signature = ffi.typeof(function)
-    prototype = ctypes.PYFUNCTYPE(_ctypes_type(signature.result), *map(_ctypes_type, signature.args))
-    return prototype(int(ffi.cast(_ADDRESS, function)))
+    parameters = [_ctypes_type(declared) for declared in signature.args]
+    pointers = [position for position, kind in enumerate(parameters) if kind is ctypes.c_void_p]
+    native = ctypes.PYFUNCTYPE(_ctypes_type(signature.result), *parameters)(int(ffi.cast(_ADDRESS, function)))
 
+    # ctypes could call a converter itself, but would turn a `KeyboardInterrupt` in it into an `ArgumentError`.
+    def call(*arguments: Any) -> int:
+        converted = list(arguments)
+        for position in pointers:
+            converted[position] = int(ffi.cast(_ADDRESS, arguments[position]))
+        return native(*converted)  # type: ignore[no-any-return]
 
-class _CffiPointer:
-    """The type of a parameter that takes cffi's pointers and arrays."""
-
-    @staticmethod
-    def from_param(pointer: Any) -> ctypes.c_void_p:
-        return ctypes.c_void_p(int(ffi.cast(_ADDRESS, pointer)))
+    return call
 
 
 def _ctypes_type(declared: Any) -> Any:
     if declared.cname == "uint8_t *":
         return ctypes.c_char_p
     if declared.kind == "pointer":
-        return _CffiPointer
+        return ctypes.c_void_p
     return {
         "int32_t": ctypes.c_int32,
         "int64_t": ctypes.c_int64,
