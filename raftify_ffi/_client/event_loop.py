@@ -63,6 +63,14 @@ class EventLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         super().__init__(_Selector())
 
+    def tell(self, callback: Callable[..., object], *arguments: object) -> bool:
+        """Like `tell` in `_util/threads.py`. It needs no guard against SIGPIPE, because both ends close together."""
+        try:
+            self.call_soon_threadsafe(callback, *arguments)
+        except RuntimeError:
+            return False
+        return True
+
     def _make_self_pipe(self) -> None:
         self._pipe = _WakePipe()
         self._add_reader(self._pipe.read_end, discard_bytes, self._pipe.read_end)

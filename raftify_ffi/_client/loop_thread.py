@@ -31,7 +31,7 @@ from .._util.cancel_scope import cancel_all
 from .._util.latch import Latch
 from .._util.monkey_patching import held_lock, own_thread
 from .._util.process_hooks import at_exit
-from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
+from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon
 from .connection import Connection
 from .event_loop import EventLoop
 
@@ -87,11 +87,11 @@ class ThreadCall(Generic[T]):
         finally:
             del error  # its traceback holds this frame
 
-    def give_up(self, loop: asyncio.AbstractEventLoop) -> None:
+    def give_up(self, loop: EventLoop) -> None:
         """Cancels the call, because its caller has stopped waiting. Does nothing if it has finished."""
         if not self._is_over:
             self._given_up = True
-            tell(loop, self.cancel)
+            loop.tell(self.cancel)
 
     def leave_waiting(self) -> None:
         """Makes the caller block forever."""
@@ -161,7 +161,7 @@ class LoopThread(Generic[C]):
         self._pid = os.getpid()
         #: Guards startup. It is reentrant, because a signal handler may make a call.
         self._starting = _thread.RLock()
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._loop: EventLoop | None = None
         self._thread: Thread | None = None
         self._calls: set[ThreadCall[Any]] = set()
         self._takes_calls = True
@@ -182,7 +182,7 @@ class LoopThread(Generic[C]):
             self._calls.add(call)
             if self._program_ends and threading.current_thread().daemon:
                 call.leave_waiting()
-            elif not (self._takes_calls and tell(loop, self._begin, loop, call, work)):
+            elif not (self._takes_calls and loop.tell(self._begin, loop, call, work)):
                 raise closed(False)
             return call.outcome()
         except RaftTimeout as error:
@@ -190,12 +190,12 @@ class LoopThread(Generic[C]):
             raise
         finally:
             if must_finish:  # it stays registered, so that `cancel_others` finds it
-                tell(loop, call.when_done, self._calls.discard)
+                loop.tell(call.when_done, self._calls.discard)
             else:
                 call.give_up(loop)
                 self._calls.discard(call)
 
-    def started_loop(self) -> asyncio.AbstractEventLoop:
+    def started_loop(self) -> EventLoop:
         """Returns the event loop, and starts the thread if necessary."""
         if self._loop is None:
             with self._starting:
@@ -253,11 +253,11 @@ class LoopThread(Generic[C]):
         if tasks := [task for call in list(self._calls) if (task := call.cancel()) is not None]:
             await asyncio.wait(tasks, timeout=_CLOSE_GRACE_S)
 
-    def _begin(self, loop: asyncio.AbstractEventLoop, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]) -> None:
+    def _begin(self, loop: EventLoop, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]) -> None:
         if self._takes_calls and not call._given_up:
             call._task = loop.create_task(call.run(work, self.subject))
 
-    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _run(self, loop: EventLoop) -> None:
         try:
             loop.run_until_complete(self._serve())
             loop.run_until_complete(loop.shutdown_asyncgens())

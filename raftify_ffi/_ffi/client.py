@@ -9,7 +9,7 @@ from typing import Any, Concatenate, Final, ParamSpec
 
 from .config import NativeConfig
 from .event_queue import Answer, Queue
-from .gil import keeping_gil
+from .gil import ADDRESS, keeping_gil
 from .library import call, ffi, lib
 from .members import MemberChange, change_table
 from .pointer import Pointer
@@ -52,13 +52,12 @@ class NativeClient(Pointer):
 
     def propose(self, token: int, timeout_ms: int, command: bytes, in_session: bool) -> None:
         function = _propose_in_session if in_session else _propose
-        self._call(function, token, command, len(command), timeout_ms)
+        self._call_keeping_gil(function, token, command, len(command), timeout_ms)
 
     def propose_row(self, first_token: int, timeout_ms: int, data: bytes, sizes: array[int], in_session: bool) -> None:
         """Proposes concatenated commands, all or none, with consecutive tokens. `sizes` has the type code `Q`."""
         function = _propose_in_session_row if in_session else _propose_row
-        lengths = ffi.from_buffer("uint64_t[]", sizes)
-        self._call(function, first_token, data, len(data), lengths, len(lengths), timeout_ms)
+        self._call_keeping_gil(function, first_token, data, len(data), *sizes.buffer_info(), timeout_ms)
 
     def withdraw(self, tokens: list[int]) -> None:
         """Stops retrying or watching for these requests."""
@@ -79,13 +78,13 @@ class NativeClient(Pointer):
 
     def query_stale(self, token: int, timeout_ms: int, query: bytes) -> None:
         """Completes with an `Answer` that may be out of date."""
-        self._call(_query_stale, token, query, len(query), timeout_ms)
+        self._call_keeping_gil(_query_stale, token, query, len(query), timeout_ms)
 
     def query(self, token: int, timeout_ms: int, query: bytes, known: Answer | None) -> None:
         """Completes with an `Answer`. With `known`, it waits for a different one."""
         index = 0 if known is None else known.index
         digest = ffi.NULL if known is None else ffi.new("uint64_t *", known.digest)
-        self._call(_query, token, query, len(query), index, digest, timeout_ms)
+        self._call_keeping_gil(_query, token, query, len(query), index, int(ffi.cast(ADDRESS, digest)), timeout_ms)
 
     def transfer_leader(self, token: int, timeout_ms: int, node_id: int | None) -> None:
         self._call(lib.raftify_client_transfer_leader, token, node_id or 0, timeout_ms)

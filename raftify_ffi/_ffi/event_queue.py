@@ -14,13 +14,14 @@ import struct
 import threading
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
 from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
 from .constants import EVENT_COMPLETION
-from .gil import keeping_gil
+from .gil import ADDRESS, keeping_gil
 from .library import call, ffi, lib
 
 
@@ -86,6 +87,8 @@ class Queue:
             self._descriptor = None
             self._taken.set()
             self._thread = start_daemon(self._wait_for_records, "raftify-queue")
+        #: Moves up to a given number of records into `_events`, and returns their number.
+        self._drain = partial(_drain, int(ffi.cast(ADDRESS, self.raw)), int(ffi.cast(ADDRESS, self._events)))
 
     def take(self, records: deque[Record], pending: dict[int, Any]) -> None:
         """Drains one batch of records from the queue and appends it to `records`.
@@ -93,7 +96,7 @@ class Queue:
         As a fast path, results that precede all other records resolve their futures in `pending` directly.
         """
         unpack, cast, append, proposer = ffi.unpack, ffi.cast, records.append, pending.pop
-        count = _drain(self.raw, self._events, _MAX_BATCH_EVENTS)
+        count = self._drain(_MAX_BATCH_EVENTS)
         copied, payload, is_large = 0, b"", False
         for token, index, term, data, size, source, kind, status, number, version in _EVENT_STRUCT.iter_unpack(
             self._view[: count * _EVENT_STRUCT.size]
@@ -114,7 +117,7 @@ class Queue:
                     continue  # the caller was cancelled
             append(Record(token, index, term, payload, source, kind, status, number, version))
         if is_large:
-            _drain(self.raw, self._events, 0)
+            self._drain(0)
         if self._thread is not None:
             self._taken.set()
 

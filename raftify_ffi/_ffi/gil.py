@@ -21,46 +21,37 @@ try:
 except (ImportError, OSError):
     _libc = None
 
-_ADDRESS: Final = ffi.typeof("uintptr_t")
+#: `int(ffi.cast(ADDRESS, pointer))` is a pointer's address. It does not keep the memory alive.
+ADDRESS: Final = ffi.typeof("uintptr_t")
+_BYTES: Final = "uint8_t *"
 _READ_BYTES: Final = 4096
 
 
 def keeping_gil(function: Any) -> Callable[..., int]:
     """Returns a library function that keeps the GIL. The function must never block, or wait for Python code.
 
-    It takes `bytes` for a `uint8_t *`, and cffi's objects for other pointers. Unlike cffi, it does not check the range
-    of an integer.
+    It takes `bytes` for a `uint8_t *`, and addresses for other pointers. ctypes could convert those itself, but would turn a
+    `KeyboardInterrupt` meanwhile into an `ArgumentError`. Unlike cffi, it does not check the range of an integer.
     """
-    if _libc is None:
-        return function  # type: ignore[no-any-return]
-
     signature = ffi.typeof(function)
-    parameters = [_ctypes_type(declared) for declared in signature.args]
-    pointers = [position for position, kind in enumerate(parameters) if kind is ctypes.c_void_p]
-    native = ctypes.PYFUNCTYPE(_ctypes_type(signature.result), *parameters)(int(ffi.cast(_ADDRESS, function)))
+    result, *parameters = (
+        ADDRESS.cname if declared.kind == "pointer" and declared.cname != _BYTES else declared.cname
+        for declared in (signature.result, *signature.args)
+    )
+    if _libc is None:
+        return ffi.cast(f"{result}(*)({', '.join(parameters)})", function)  # type: ignore[no-any-return]
 
-    # ctypes could call a converter itself, but would turn a `KeyboardInterrupt` in it into an `ArgumentError`.
-    def call(*arguments: Any) -> int:
-        converted = list(arguments)
-        for position in pointers:
-            converted[position] = int(ffi.cast(_ADDRESS, arguments[position]))
-        return native(*converted)  # type: ignore[no-any-return]
-
-    return call
-
-
-def _ctypes_type(declared: Any) -> Any:
-    if declared.cname == "uint8_t *":
-        return ctypes.c_char_p
-    if declared.kind == "pointer":
-        return ctypes.c_void_p
-    return {
+    types: dict[str, Any] = {
+        _BYTES: ctypes.c_char_p,
+        ADDRESS.cname: ctypes.c_void_p,
         "int32_t": ctypes.c_int32,
         "int64_t": ctypes.c_int64,
         "uint32_t": ctypes.c_uint32,
         "uint64_t": ctypes.c_uint64,
         "size_t": ctypes.c_size_t,
-    }[declared.cname]
+    }
+    prototype = ctypes.PYFUNCTYPE(types[result], *(types[name] for name in parameters))
+    return prototype(int(ffi.cast(ADDRESS, function)))
 
 
 def write_byte(descriptor: int) -> None:

@@ -11,7 +11,7 @@ import msgspec
 from .config import NativeConfig, as_text
 from .digest import NativeDigest
 from .event_queue import Answer, Queue
-from .gil import keeping_gil
+from .gil import ADDRESS, keeping_gil
 from .library import call, ffi, lib
 from .members import MemberChange, change_table, peer_table
 from .node_status import NativeStatus, Replacements
@@ -92,13 +92,12 @@ class NativeNode(Pointer):
 
     def propose(self, token: int, timeout_ms: int, command: bytes, in_session: bool) -> None:
         function = _propose_in_session if in_session else _propose
-        self._call(function, token, command, len(command), timeout_ms)
+        self._call_keeping_gil(function, token, command, len(command), timeout_ms)
 
     def propose_row(self, first_token: int, timeout_ms: int, data: bytes, sizes: array[int], in_session: bool) -> None:
         """Proposes concatenated commands, all or none, with consecutive tokens. `sizes` has the type code `Q`."""
         function = _propose_in_session_row if in_session else _propose_row
-        lengths = ffi.from_buffer("uint64_t[]", sizes)
-        self._call(function, first_token, data, len(data), lengths, len(lengths), timeout_ms)
+        self._call_keeping_gil(function, first_token, data, len(data), *sizes.buffer_info(), timeout_ms)
 
     def propose_many(self, first_token: int, timeout_ms: int, commands: Sequence[bytes]) -> None:
         """Like `propose_row` outside a session, for commands that are too large to concatenate."""
@@ -114,13 +113,13 @@ class NativeNode(Pointer):
 
     def read(self, token: int, timeout_ms: int) -> None:
         """Completes once the store has applied every write that was acknowledged before this call."""
-        self._call(_read, token, timeout_ms)
+        self._call_keeping_gil(_read, token, timeout_ms)
 
     def query(self, token: int, timeout_ms: int, query: bytes, known: Answer | None) -> None:
         """Completes with an `Answer`. With `known`, it waits for a different one."""
         index = 0 if known is None else known.index
         digest = ffi.NULL if known is None else ffi.new("uint64_t *", known.digest)
-        self._call(_query, token, query, len(query), index, digest, timeout_ms)
+        self._call_keeping_gil(_query, token, query, len(query), index, int(ffi.cast(ADDRESS, digest)), timeout_ms)
 
     def transfer_leader(self, token: int, timeout_ms: int, node_id: int | None) -> None:
         self._call(lib.raftify_transfer_leader, token, node_id or 0, timeout_ms)
@@ -168,7 +167,7 @@ class NativeNode(Pointer):
 
     def apply_done(self, request: int, outcomes: bytes) -> None:
         """Reports a batch as applied, with the packed outcomes that the library asked for."""
-        self._call(_apply_told_packed, request, outcomes, len(outcomes))
+        self._call_keeping_gil(_apply_told_packed, request, outcomes, len(outcomes))
 
     def apply_result(self, request: int, index: int, result: bytes) -> None:
         self._call(lib.raftify_apply_result, request, index, result, len(result))
@@ -178,14 +177,14 @@ class NativeNode(Pointer):
 
     def prepare_done(self, request: int, verdicts: bytes, in_transaction: bool) -> None:
         function = _prepare_done_in_transaction if in_transaction else _prepare_done
-        self._call(function, request, verdicts, len(verdicts))
+        self._call_keeping_gil(function, request, verdicts, len(verdicts))
 
     def prepare_wake(self) -> None:
         self._call(lib.raftify_prepare_wake)
 
     def answer(self, request: int, data: bytes, *, failed: bool) -> None:
         """Replies to a query with its result, or with the text of its failure."""
-        self._call(_answer, request, failed, data, len(data))
+        self._call_keeping_gil(_answer, request, failed, data, len(data))
 
     def digest_done(self, request: int, digest: NativeDigest) -> None:
         self._call(lib.raftify_digest_done, request, digest.raw)
@@ -236,7 +235,7 @@ class NativeNode(Pointer):
     # ---- reports, most of which the C ABI takes as settings ----------------------------------------------------------
 
     def report_state_size(self, size: int) -> None:
-        self._call(_report_state_size, size)
+        self._call_keeping_gil(_report_state_size, size)
 
     def report_task(self, name: str, outcome: int, reason: str) -> None:
         """Reports an attempt of a background task. `outcome` is one of the `TASK_` constants."""

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from .._errors import Closed, Forked, RaftError
 from .._util.monkey_patching import HeldLock, held_lock
+from .gil import ADDRESS
 from .library import ffi, take_error
 
 _ERROR_SLOT: Final = ffi.typeof("raftify_error **")
@@ -16,7 +17,7 @@ _ERROR_SLOT: Final = ffi.typeof("raftify_error **")
 class Pointer:
     """The base of `NativeNode` and `NativeClient`. Their methods reach the library in two ways:
 
-    - `_call` is for functions that return immediately.
+    - `_call` is for functions that return immediately, and `_call_keeping_gil` for the frequent ones among them.
     - `with self as raw:` is for functions that may block, or that have no error slot.
 
     `free` waits for all such blocks and calls to end. Later ones raise `Closed`.
@@ -24,10 +25,11 @@ class Pointer:
     The lock is reentrant, because a signal handler may request the status in the middle of a call.
     """
 
-    __slots__ = ("_destructor", "_free_error", "_inside", "_lock", "_raw", "_unused", "number")
+    __slots__ = ("_address", "_destructor", "_free_error", "_inside", "_lock", "_raw", "_unused", "number")
 
     def __init__(self, raw: Any, destructor: Callable[[Any], None], number: int, name: str) -> None:
         self._raw = raw
+        self._address = int(ffi.cast(ADDRESS, raw))
         self._destructor = destructor
         self._inside = 0
         self._lock = RLock()
@@ -51,6 +53,16 @@ class Pointer:
             if raw is None:
                 raise self._gone()
             status = function(raw, *arguments, slot)
+        if status != 0:
+            raise take_error(status, slot[0])
+
+    def _call_keeping_gil(self, function: Callable[..., int], *arguments: int | bytes) -> None:
+        """Like `_call`, for a function from `keeping_gil`."""
+        slot = ffi.new(_ERROR_SLOT)
+        with self._lock:
+            if self._raw is None:
+                raise self._gone()
+            status = function(self._address, *arguments, int(ffi.cast(ADDRESS, slot)))
         if status != 0:
             raise take_error(status, slot[0])
 

@@ -3,22 +3,19 @@
 import sys
 
 import pytest
+from harness import one_node
+from stores import KeyValue
 
-from raftify_ffi._ffi.gil import keeping_gil
-from raftify_ffi._ffi.library import ffi, lib
 
-
-def test_ctrl_c_during_the_conversion_of_arguments_stays_a_keyboard_interrupt():
-    queue_len = keeping_gil(lib.raftify_queue_len)
-    assert queue_len(ffi.NULL) == 0
-
+async def test_ctrl_c_during_the_conversion_of_arguments_stays_a_keyboard_interrupt(tmp_path):
     def interrupt(frame, event, function):
         if event == "c_call" and function.__name__ == "cast":
             raise KeyboardInterrupt
 
-    sys.setprofile(interrupt)
-    try:
-        with pytest.raises(KeyboardInterrupt):
-            queue_len(ffi.NULL)
-    finally:
-        sys.setprofile(None)
+    async with one_node(tmp_path, KeyValue()) as raft:
+        sys.setprofile(interrupt)
+        try:
+            with pytest.raises(KeyboardInterrupt):
+                raft._running.native.report_state_size(1)
+        finally:
+            sys.setprofile(None)
