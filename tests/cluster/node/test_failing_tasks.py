@@ -288,7 +288,7 @@ async def test_a_divergence_record_that_cannot_be_cleared_is_reported_and_retrie
         assert record.read_bytes()[:8] == bytes(8)
 
 
-@pytest.mark.parametrize("backups", [1])
+@pytest.mark.parametrize("backups", [1, 2])
 async def test_an_acknowledgement_that_cannot_be_stored_is_reported_and_retried(tmp_path: Path, backups: int) -> None:
     async with LoopCluster(KeyValue, tmp_path, nodes=1) as cluster:
         node = cluster.leader
