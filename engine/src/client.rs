@@ -75,7 +75,7 @@ pub struct ClientOptions {
     pub default_timeout: Duration,
     /// How long the cluster may be without a leader before requests fail, whatever their own timeouts are.
     pub leader_timeout: Option<Duration>,
-    /// Whether all commands go through a session, as those of [`Client::propose_in_session`] do.
+    /// Whether all commands go through a session, as with [`Client::propose_in_session`].
     pub session: bool,
     /// The address to dial in place of the first one, which still names that node in redirects and certificates.
     pub connect_to: Option<String>,

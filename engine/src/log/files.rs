@@ -249,6 +249,7 @@ fn sync_name(directory: &Path) -> Result<()> {
 /// Syncs a file so that reads reflect what is actually on disk (S5, sync before trusting). Set `forget_cache`
 /// after an unclean shutdown to also drop the cached pages: a sync that failed before the crash can leave data in
 /// the page cache that never reached the disk.
+#[cfg_attr(target_vendor = "apple", allow(unused_variables))]
 pub(crate) fn settle(file: &File, path: &Path, forget_cache: bool) -> Result<()> {
     file.sync_all().map_err(|e| Error::io(path, "sync the file", &e))?;
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]

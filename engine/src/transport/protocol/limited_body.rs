@@ -45,7 +45,7 @@ pub struct LimitedBody {
 }
 
 impl LimitedBody {
-    pub fn greeting(inner: tonic::body::Body, open: Arc<AtomicBool>) -> Self {
+    pub fn handshake(inner: tonic::body::Body, open: Arc<AtomicBool>) -> Self {
         Self::new(inner, Rule::Greeting(open), None)
     }
 
@@ -177,7 +177,7 @@ mod tests {
     fn a_greeting_that_is_too_long_is_refused_as_soon_as_it_is_announced() {
         for (length, passes) in [(GREETING, true), (GREETING + 1, false), (u32::MAX as usize, false)] {
             for piece in 1..=PREFIX {
-                let mut limited = LimitedBody::greeting(tonic::body::Body::empty(), Arc::default());
+                let mut limited = LimitedBody::handshake(tonic::body::Body::empty(), Arc::default());
                 let bytes = prefix(length);
                 let admitted: Result<Vec<()>, Status> = bytes.chunks(piece).map(|piece| limited.admit(piece)).collect();
                 assert_eq!(admitted.is_ok(), passes, "{length} in pieces of {piece}");
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn no_more_than_a_greeting_passes_before_it_is_accepted() {
         let open = Arc::new(AtomicBool::new(false));
-        let mut limited = LimitedBody::greeting(tonic::body::Body::empty(), Arc::clone(&open));
+        let mut limited = LimitedBody::handshake(tonic::body::Body::empty(), Arc::clone(&open));
         limited.admit(&prefix(10)).unwrap();
         limited.admit(&vec![0; GREETING - PREFIX]).unwrap();
         assert!(limited.admit(&[0]).is_err());

@@ -110,7 +110,7 @@ fn open_stream(
         Method::Peer => shared.config.max_frame,
         _ => SMALL,
     };
-    let stream = MessageReader::new(LimitedBody::greeting(request.into_body(), Arc::clone(&open)), limit);
+    let stream = MessageReader::new(LimitedBody::handshake(request.into_body(), Arc::clone(&open)), limit);
     let (answers, replies) = mpsc::channel(4);
     let Accepted { standing, caller, client } = from;
     let inbound = Inbound { shared, stream, answers, open, standing, caller };
