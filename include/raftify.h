@@ -1541,7 +1541,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * values above the last bound. "seconds" is the sum of all values.
  *
  * If state machine versions are in use, there is also "versions":{"in_force", "since_index",
- * "known":{"1":[1,2]}}. "in_force" is the active version. "known" lists the versions that each member
+ * "known":{"1":[1,2]}}. "in_force" is the active version. The optional "hashes" has the hashes of the last
+ * 64 activations in hex, by the index of their entries. "known" lists the versions that each member
  * supports, as far as this node knows. "refused" is present if the state machine could not switch to
  * the active version.
  *

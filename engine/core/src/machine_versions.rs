@@ -29,7 +29,7 @@ use crate::types::entry_context::{Context, Founding};
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::ids::nodes;
-use crate::types::machine_version::{knows, numbers, MachineVersion};
+use crate::types::machine_version::{knows, numbers, MachineVersion, MAX_KNOWN};
 use crate::types::status::{Event, VersionStatus};
 use crate::types::wire::Hello;
 
@@ -362,7 +362,9 @@ impl Program {
             });
             let known = others.chain([(local.id, plain(&told))]).collect();
             let refused = self.machine_refused;
-            VersionStatus { in_force: present.number, since_index: present.since, known, refused }
+            let latest = local.cluster.machine_versions().iter().rev().take(MAX_KNOWN);
+            let hashes = latest.map(|version| (version.since, format!("{:016x}", version.hash))).collect();
+            VersionStatus { in_force: present.number, since_index: present.since, known, hashes, refused }
         })
     }
 }

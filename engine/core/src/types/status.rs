@@ -175,6 +175,9 @@ pub struct VersionStatus {
     pub since_index: u64,
     /// The versions that each member has announced to this node.
     pub known: BTreeMap<NodeId, Vec<u32>>,
+    /// The hashes of the latest activations in hex, by the index of their entries.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hashes: BTreeMap<u64, String>,
     /// Whether this node's state machine failed to switch to that version. It keeps applying commands as
     /// before until the version is set again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
