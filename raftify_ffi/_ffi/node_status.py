@@ -13,6 +13,9 @@ class Peer(Struct):
 
 class Versions(Struct, frozen=True):
     in_force: int = 1
+    since_index: int = 0
+    #: The hashes of the latest activations, by the index of their entries.
+    hashes: dict[int, str] = {}
 
 
 class Formats(Struct):

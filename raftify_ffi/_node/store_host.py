@@ -10,6 +10,7 @@ from typing import Final
 
 from .._apply.applier import Applier
 from .._apply.byte_store import ByteStore
+from .._apply.faults import LocalFault
 from .._apply.queries import Queries
 from .._apply.query_threads import QueryThreads
 from .._apply.reused_stores import reset_if_reused
@@ -44,6 +45,7 @@ from .switch_check import check_until_switch
 
 #: The library format of a store that declares none.
 _FIRST_FORMAT: Final = 1
+_STATUS_POLL_S: Final = 0.01
 
 
 class StoreHost:
@@ -151,6 +153,7 @@ class StoreHost:
             scheduler.read_on(QueryThreads(hung_program_of(self._config), scheduler.postpone, node.log))
         if self.machine is not None:
             self.machine.repair_index = native.repair_index
+            self.machine.activated_hash = partial(_activated_hash, native)
         self._queries = Queries(native, self.store.query, applier, node.log)
         return applier
 
@@ -260,3 +263,13 @@ class StoreHost:
         for task in self._background:
             task.cancel()
         await self.store.close()
+
+
+async def _activated_hash(native: NativeNode, index: int) -> str:
+    """Returns the hash of the version that an entry has activated. The status may lag behind the store's request."""
+    try:
+        while (versions := native.status().versions).since_index < index:  # noqa: ASYNC110
+            await asyncio.sleep(_STATUS_POLL_S)
+    except RaftError as error:  # this must not count as a failed activation
+        raise LocalFault(f"cannot read the activation at index {index}: {error}") from error
+    return versions.hashes.get(index, "")

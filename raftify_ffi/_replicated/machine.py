@@ -55,9 +55,9 @@ from .snapshot.chunks import ROW
 from .snapshot.rows import Pacer, Reading, head_of, snapshot_of, whole
 from .timed import timed_parts
 from .versions.activation import activate, saved_state
-from .versions.alarm_handlers import interfaces_for_state
+from .versions.alarm_handlers import interfaces_for_activation, interfaces_for_state, undecided_handlers
 from .versions.class_checks import enums_of, warnings_of
-from .versions.hashes import possible_hashes
+from .versions.hashes import possible_hashes, undecorated_by_hash
 from .versions.history import Versions
 from .versions.inactive_fields import Drafts, guard_fields
 from .versions.row_defaults import row_defaults, use_row_defaults
@@ -145,6 +145,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.obstacles = activation_obstacles(type(state))
         #: The node sets this.
         self.code_checks: CodeChecks | None = None
+        #: Returns the hash that the entry at an index has activated, or `""`. The node sets it.
+        self.activated_hash: Callable[[int], Awaitable[str]] | None = None
         self.activates_versions = type(state).__raftify__.activate == "auto"
         self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
         self.activation_formats = activation_formats(type(state))
@@ -379,10 +381,21 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._raise_format(format)
         try:
             while self.has_begun and self.interface.version < version:
+                await self._decide_alarm_handlers(index)
                 await self._checked_upgrade_to(self.interfaces[self.interface.version + 1], index)
         except Exception:
             self.snapshot_is_due.set()
             raise
+
+    async def _decide_alarm_handlers(self, index: int) -> None:
+        """Lets the logged hash decide which new alarm handlers are commands, so that a replay agrees with the first run."""
+        new = self.declared[self.interface.version + 1]
+        if self.activated_hash is None or not (undecided := undecided_handlers(self.interface, new)):
+            return
+        by_hash = undecorated_by_hash(new.with_private_handlers(frozenset()))
+        undecorated = by_hash.get(await self.activated_hash(index), undecided)
+        self.declared = interfaces_for_activation(self.declared, self.interface, undecorated)
+        self.interfaces = in_format(self.declared, self.interface.format)
 
     async def _checked_upgrade_to(self, new: Interface, index: int) -> None:
         if self.code_checks is None:

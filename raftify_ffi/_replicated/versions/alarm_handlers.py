@@ -7,7 +7,7 @@ so that a release which adds the marker agrees with the previous one on calls an
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
@@ -35,7 +35,7 @@ def interfaces_for_state(declared: dict[int, Interface], head: dict[str, Any]) -
     """Returns the versions of a class as they apply to the state with this head.
 
     A handler that the state does not list stays private in later versions. One that a later version brings, with a part
-    or a migration, is a command unless its marker is later still.
+    or a migration, is a command. If its marker is later still, it is private until `interfaces_for_activation` knows better.
     """
     interfaces = dict(declared)
     commands = set(head["commands"])
@@ -47,3 +47,19 @@ def interfaces_for_state(declared: dict[int, Interface], head: dict[str, Any]) -
         interfaces[version] = interface.with_private_handlers(private)
         commands = {*interface.commands, *interface.part_commands} - private
     return interfaces
+
+
+def undecided_handlers(active: Interface, new: Interface) -> set[str]:
+    """Returns the handlers that the next version brings, and that may have had no decorator at its activation."""
+    return set(marked_later(new)).difference(active.alarm_handlers, active.commands, active.part_commands)
+
+
+def interfaces_for_activation(
+    declared: dict[int, Interface], active: Interface, undecorated: Iterable[str]
+) -> dict[int, Interface]:
+    """Returns the versions of a class, given the handlers that had no decorator when the next one was activated."""
+    new = declared[active.version + 1]
+    undecided = undecided_handlers(active, new)
+    private = (new.private_handlers - undecided) | undecided.intersection(undecorated)
+    commands = {*new.commands, *new.part_commands} - private
+    return interfaces_for_state(declared, {"version": new.version, "commands": commands})

@@ -41,15 +41,20 @@ def possible_hashes(interface: Interface) -> frozenset[str]:
     The shorter descriptions apply only while the class has an unbroken series of markers back to the addition. So the
     hash depends on markers that later releases move or remove.
     """
+    return frozenset(undecorated_by_hash(interface))
+
+
+def undecorated_by_hash(interface: Interface) -> dict[str, list[str]]:
+    """Maps each possible hash to the alarm handlers that had no decorator in the release with that hash."""
     interface = interface.in_format(1)
     commands = interface.commands | interface.part_commands
     added = {name: _added_to_result(signature, interface.version) for name, signature in commands.items()}
 
-    found = {hash_of(interface)}
+    found: dict[bytes, list[str]] = {hash_of(interface): []}
     for lowest in {0, *added.values()}:
         shorter = {name: commands[name].at(version - 1).text for name, version in added.items() if version > lowest}
-        found.update(_hash(interface, shorter, handlers) for handlers in possibly_undecorated(interface))
-    return frozenset(one[:8].hex() for one in found)
+        found |= {_hash(interface, shorter, handlers): handlers for handlers in possibly_undecorated(interface)}
+    return {hash[:8].hex(): handlers for hash, handlers in found.items()}
 
 
 def _added_to_result(signature: Signature, version: int) -> int:

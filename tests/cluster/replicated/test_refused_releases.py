@@ -6,7 +6,7 @@ import asyncio
 import re
 import shutil
 from collections.abc import Callable
-from contextlib import AbstractContextManager, AsyncExitStack
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -377,6 +377,33 @@ async def test_calls_of_on_alarm_are_never_replayed_without_its_decorator(load: 
     changed = load(PROGRAM, TIMED, COMMAND_HANDLER, {"+= 1": "+= 2"})
     assert (await refusal(node, changed)).count("`Till.on_alarm` has changed") == 1
     assert await sell(node, load(PROGRAM, TIMED, COMMAND_HANDLER), changed_code="refuse") == 12
+
+
+BELL = """class Bell(Timed):
+    rung: int = 0
+    #marker
+    def on_alarm(self, name: str) -> None: self.rung += 1
+class Till("""
+
+
+@pytest.mark.parametrize("was_command", [False, True])
+async def test_a_replay_knows_whether_a_new_parts_on_alarm_was_a_command(
+    load: Load, node: Node, was_command: bool
+) -> None:
+    part = {"class Till(": BELL, "#more": "bell: Annotated[Bell, Since(2)]"}
+    await sell(node, load(PROGRAM))
+    second = load(PROGRAM, SECOND, part, {"#marker": "@command" if was_command else ""})
+    third = load(PROGRAM, {"version=1": "version=3"}, part, {"#marker": "@command(changed=3)"})
+    async with node(second, shutdown_snapshot_timeout=0) as raft, RaftServiceClient.connect(raft.addr) as client:
+        await raft.wait_for(ready=True)
+        await raft.set_version(2)
+        with nullcontext() if was_command else pytest.raises(Refused, match="has no command"):
+            await client.at("bell").call(third.Bell.on_alarm, "noon")
+        assert raft.status.snapshot_index < raft.status.versions.since_index
+
+    for module in (third, second):  # the rollback reads the snapshot of the replay
+        async with node(module) as raft:
+            assert await raft.read(lambda till: till.bell.rung) == int(was_command)
 
 
 @pytest.mark.parametrize(
