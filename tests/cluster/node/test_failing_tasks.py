@@ -227,7 +227,7 @@ async def test_log_segments_that_cannot_be_deleted_are_reported_until_a_restart(
         moved = []
 
         async def outgrow_segments() -> object:
-            """The log keeps its files open, and deletes those that are too small for its commands."""
+            """The log keeps its files open, and deletes any file that is too small for its commands."""
             for segment in filter(Path.is_file, log.glob("*.seg")):
                 with suppress(FileNotFoundError):
                     moved.append(segment.rename(tmp_path / segment.name))
