@@ -133,9 +133,7 @@ class StateSize:
                 self.advance(inf, _DECIDING_STEPS)
             expected = self._expected_growth()
         known, limit = self._counted + self._measured, self.limit
-        # Each change of the estimate wakes the engine, so it moves in steps of 3 to 6%, or less near the quota.
-        step = 1 + min(self._max_step, (1 << (self._measured + expected).bit_length()) // 32)
-        estimate = known + expected - expected % step
+        estimate = known + expected - expected % self._resolution
         if limit is not None and known < limit <= estimate < limit * (1 + _BENEFIT_OF_DOUBT):
             return limit - 1  # the leader then admits one command at a time, until the walk has decided
         return estimate
@@ -237,5 +235,5 @@ class StateSize:
         self._steps_per_byte = self._steps * max(self._growth / 2, 1) / unseen
         if not room and not self.is_enforced:
             self._steps_per_byte = 0  # the node is already warning
-        #: The most by which the estimate is rounded down.
-        self._max_step = room // 256
+        #: Smaller changes of the estimate are not worth a call to the engine.
+        self._resolution = 1 + min(room, self._measured) // 256
