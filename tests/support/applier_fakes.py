@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 
+from raftify_ffi._ffi.library import ffi
 from raftify_ffi._ffi.node import NativeNode
 from raftify_ffi._model.store_requests import ApplyRequest
 
@@ -21,10 +22,13 @@ class Node(NativeNode):
     """Stands for the library. It only accepts calls."""
 
     def __init__(self) -> None:
-        super().__init__(None, lambda _: None, 1, "node 1")
+        super().__init__(ffi.NULL, lambda _: None, 1, "node 1")
 
     def _call(self, *_: object) -> None:
         pass
+
+    def _call_keeping_gil(self, *arguments: object) -> None:
+        self._call(*arguments)
 
 
 class Store:
