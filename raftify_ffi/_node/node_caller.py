@@ -40,7 +40,7 @@ from .._replicated.replicated import Interface
 from .._replicated.signature import Signature
 from .._replicated.versions.history import refused
 from .._replicated.versions.results import check_older_caller, result_reader
-from .local_queries import LocalQueries
+from .query_batches import QueryBatches
 from .read import Read
 from .running import RunningNode
 from .wait_reason import awaited
@@ -73,7 +73,7 @@ class NodeCaller(Caller):
         #: The machine that keeps the state if the store derives from `Replicated`.
         self.machine = machine
         self.running: RunningNode | None = None
-        self._local_queries: LocalQueries | None = None
+        self._query_batches: QueryBatches | None = None
         #: Whether `close` has been called.
         self.is_closed = False
 
@@ -273,7 +273,7 @@ class NodeCaller(Caller):
 
     def _run_query(self, route: _QueryRoute, data: bytes, timeout: Timeout) -> Awaitable[bytes | None]:
         """Runs a query on this member, once all previously acknowledged writes are applied."""
-        queries = self._local_queries
+        queries = self._query_batches
         if queries is None or queries.node is not self.running or asyncio._get_running_loop() is not queries.node.home:
             return self._run_query_at_home(route, data, timeout)
         return queries.put(route.work, route.name, data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
@@ -283,8 +283,8 @@ class NodeCaller(Caller):
         node, timeout = await self.opened(timeout)
         if asyncio.get_running_loop() is not node.home:
             return await node.bridge.at_home(self._run_query_at_home(route, data, timeout), self.limit(timeout))
-        if self._local_queries is None or self._local_queries.node is not node:
-            self._local_queries = LocalQueries(node)
+        if self._query_batches is None or self._query_batches.node is not node:
+            self._query_batches = QueryBatches(node)
         return await self._run_query(route, data, timeout)
 
 

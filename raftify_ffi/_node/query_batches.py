@@ -22,7 +22,7 @@ from .read import busy_store_error, damaged_store_error
 from .running import RunningNode
 
 
-class LocalQueries:
+class QueryBatches:
     """Collects the queries of one open node. Used on its home loop only."""
 
     def __init__(self, node: RunningNode) -> None:
