@@ -1,6 +1,6 @@
 """Batches proposals and submits them to the library.
 
-Proposals made in the same event loop iteration are submitted together, in batches of a limited size. If a caller proposes
+Proposals made in the same event loop iteration are submitted together, or in batches if they are small. If a caller proposes
 commands sequentially, each is submitted immediately.
 
 Each node and client has one outbox per calling event loop, plus a second one for at-most-once commands
@@ -38,6 +38,8 @@ _MAX_JOINED_BYTES: Final = 4 << 20
 #: This many proposals are submitted without waiting for the end of the iteration. The cluster then replicates them while
 #: the event loop runs the other callers. Smaller batches would cost more in syncs and wake-ups than they gain.
 _FULL_BATCH_PROPOSALS: Final = 128
+#: Larger commands are limited by the disk. Splitting their batch would only make the log keep more spare segments.
+_SMALL_COMMAND_BYTES: Final = 2048
 _IS_CANCELLED: Final = methodcaller("cancelled")
 
 #: A queued proposal: (timeout in ms, future, command), or (timeout in ms, batch, commands) for `propose_many`. It is a
@@ -106,7 +108,7 @@ class Outbox:
                 return future
             self._loop.call_soon(self.flush)
         self._waiting.append((timeout_ms, future, command))
-        if len(self._waiting) >= _FULL_BATCH_PROPOSALS:
+        if len(self._waiting) >= _FULL_BATCH_PROPOSALS and len(command) <= _SMALL_COMMAND_BYTES:
             self.flush()
         return future
 
