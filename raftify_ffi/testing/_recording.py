@@ -35,6 +35,15 @@ _ENTRIES_PER_READ: Final = 20_000
 _MAX_ATTEMPTS: Final = 5
 
 
+class Activation(msgspec.Struct, frozen=True):
+    """An entry that sets the state machine version or the library format."""
+
+    index: int
+    number: int
+    #: The hash of the version's definition, in hexadecimal.
+    hash: str
+
+
 class Recording(msgspec.Struct):
     """A snapshot and the log that follows it."""
 
@@ -46,15 +55,19 @@ class Recording(msgspec.Struct):
     #: The descriptor of the file with the commands, and their number.
     commands: int
     count: int
-    #: The initial state machine version, and its later changes as (index, version).
+    #: The initial state machine version, and its later changes.
     version: int = 1
-    changes: list[tuple[int, int]] = []
+    changes: list[Activation] = []
     #: The library formats, each with the index after which it is active.
     formats: list[tuple[int, int]] = []
 
     def format_at(self, index: int) -> int:
         """Returns the library format of the entry at this index."""
         return max((format for since, format in self.formats if since < index), default=1)
+
+    async def activated_hash(self, index: int) -> str:
+        """Returns the hash of the version that the entry at this index activates, or `""`."""
+        return next((change.hash for change in self.changes if change.index == index), "")
 
     def state(self) -> Iterator[bytes]:
         """Yields the snapshot's state in chunks."""
@@ -134,7 +147,7 @@ def _read(stack: ExitStack, directory: Path, as_at_start: bool) -> Recording | N
             table = b"".join(_content(data, state_size, size))
             version, format = _newest_in_header(data, _VERSIONS_FIELD), _newest_in_header(data, _FORMATS_FIELD)
     commands = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-    changes: list[tuple[int, int]] = []
+    changes: list[Activation] = []
     formats = [(index, format)]
     count = _copy(directory, max(index + 1, 2), commands, SessionTable(table), version, changes, formats)
     if count is None:
@@ -142,7 +155,7 @@ def _read(stack: ExitStack, directory: Path, as_at_start: bool) -> Recording | N
     recording = Recording(index, snapshot, state_size, commands.fileno(), count, version, changes, formats)
     if path is None:  # a cluster may start with any version
         first = next((applied.index for _, applied in recording.entries()), sys.maxsize)
-        recording.version = max((number for at, number in changes if at < first), default=version)
+        recording.version = max((change.number for change in changes if change.index < first), default=version)
     return recording
 
 
@@ -172,7 +185,7 @@ def _copy(
     commands: IO[bytes],
     sessions: SessionTable,
     version: int,
-    changes: list[tuple[int, int]],
+    changes: list[Activation],
     formats: list[tuple[int, int]],
 ) -> int | None:
     """Writes the applied commands to a file, and records changes of the version and library format. Returns the number
@@ -191,21 +204,25 @@ def _copy(
                 )
                 count += 1
             elif entry["kind"] == "set_format":
-                formats.append((entry["index"], _version_set(entry)))
-            elif (number := _version_set(entry)) and (entry["kind"] == "founding" or number - version in (0, 1)):
-                version = number
-                changes.append((entry["index"], number))
+                formats.append((entry["index"], _activation(entry).number))
+            elif entry["kind"] in ("founding", "set_version"):
+                change = _activation(entry)
+                if change.number and (entry["kind"] == "founding" or change.number - version in (0, 1)):
+                    version = change.number
+                    changes.append(change)
         start = part["next_index"]
     commands.flush()
     return count
 
 
-def _version_set(entry: dict[str, Any]) -> int:
-    """Returns the state machine version or the library format that an entry sets, or 0 (docs/internals/disk-format.md)."""
-    if entry["kind"] not in ("founding", "set_version", "set_format"):
-        return 0
+def _activation(entry: dict[str, Any]) -> Activation:
+    """Decodes an entry's `MachineVersion` (docs/internals/disk-format.md). The number is 0 if it has none."""
     fields = dict(fields_of(bytes.fromhex(entry["data"])))
     if entry["kind"] == "founding":
         fields = dict(fields_of(fields.get(5, b"")))
-    number = fields.get(1, 0)
-    return number if isinstance(number, int) else 0
+
+    number = fields.get(1)
+    if not isinstance(number, int):
+        return Activation(entry["index"], 0, "")
+    hash = int.from_bytes(fields.get(2, b""), "little")
+    return Activation(entry["index"], number, f"{hash:016x}")

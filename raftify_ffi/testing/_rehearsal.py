@@ -142,7 +142,7 @@ def _can_replay(recording: Recording, releases: list[Described]) -> bool:
     if any(recording.version not in one.versions for one in releases):
         return False
     codes = [one.release.code for one in releases if one.release is not None]
-    return len(codes) < 2 or not any(codes[0].activation_changes(codes[1], version) for _, version in recording.changes)
+    return len(codes) < 2 or not any(codes[0].activation_changes(codes[1], one.number) for one in recording.changes)
 
 
 def _compare(recording: Recording, pairs: list[tuple[Process, Process, str, str]]) -> Rehearsal:

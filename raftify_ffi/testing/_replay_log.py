@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import sys
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
@@ -54,6 +55,8 @@ class Replayed(msgspec.Struct):
 
 async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed:
     alone, done = Alone(factory(), request.recording.version), Replayed()
+    if alone.machine is not None:
+        alone.machine.activated_hash = request.recording.activated_hash
     await alone.must_be_empty()
     if reason := alone.lacks(request.recording.version):
         done.stopped = reason
@@ -85,17 +88,16 @@ async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
 
     await look(0)
     before: State = {}
-    changes = iter([*request.recording.changes, (sys.maxsize, 0)])
-    change = next(changes)
+    changes = deque(request.recording.changes)
     for number, (command, applied) in enumerate(request.recording.entries(), start=1):
         if number > request.until:
             break
-        while change[0] < applied.index:
-            alone.format = request.recording.format_at(change[0])
-            if reason := await alone.enter(*change):
-                done.stopped, done.index = reason, change[0]
+        while changes and changes[0].index < applied.index:
+            change = changes.popleft()
+            alone.format = request.recording.format_at(change.index)
+            if reason := await alone.enter(change.index, change.number):
+                done.stopped, done.index = reason, change.index
                 return
-            change = next(changes)
         alone.format = request.recording.format_at(applied.index)
         last = request.details and number == request.until
         if last:

@@ -35,6 +35,8 @@ from raftify_ffi._model.call_format import split_expected
 from raftify_ffi._node.changed_code import CodeWatch
 from raftify_ffi._replicated.versions import activation
 from raftify_ffi.testing import RaftClusters
+from raftify_ffi.testing._recording import recorded
+from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 
 PROGRAM = """
 @dataclass
@@ -388,7 +390,7 @@ class Till("""
 
 @pytest.mark.parametrize("was_command", [False, True])
 async def test_a_replay_knows_whether_a_new_parts_on_alarm_was_a_command(
-    load: Load, node: Node, was_command: bool
+    load: Load, node: Node, tmp_path: Path, was_command: bool
 ) -> None:
     part = {"class Till(": BELL, "#more": "bell: Annotated[Bell, Since(2)]"}
     await sell(node, load(PROGRAM))
@@ -400,6 +402,11 @@ async def test_a_replay_knows_whether_a_new_parts_on_alarm_was_a_command(
         with nullcontext() if was_command else pytest.raises(Refused, match="has no command"):
             await client.at("bell").call(third.Bell.on_alarm, "noon")
         assert raft.status.snapshot_index < raft.status.versions.since_index
+
+    with recorded(tmp_path) as recording:  # as `rehearse` does
+        request = ReplayLog(recording, recording.count)
+        old, new = [await replay_log(module.Till, request) for module in (second, third)]
+    assert old.outcomes and new.outcomes == old.outcomes
 
     for module in (third, second):  # the rollback reads the snapshot of the replay
         async with node(module) as raft:
