@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 from polling import TIMEOUT
 
+from raftify_ffi._client import event_loop
 from raftify_ffi._client.event_loop import EventLoop
 
 pytestmark = pytest.mark.smoke
@@ -31,6 +32,25 @@ def test_ready_callbacks_do_not_starve_descriptors(loop):
     read_end, write_end = os.pipe()
     with open(read_end, "rb") as reader, open(write_end, "wb", buffering=0) as writer:
         assert loop.run_until_complete(asyncio.wait_for(main(reader, writer), TIMEOUT))
+
+
+def test_ready_callbacks_run_without_a_poll_between_them(loop, monkeypatch):
+    polls = []
+    select = event_loop._BaseSelector.select
+
+    def recording(selector, timeout):
+        if selector is loop._selector:
+            polls.append(timeout)
+        return select(selector, timeout)
+
+    async def main():
+        monkeypatch.setattr(event_loop, "_POLL_INTERVAL_S", TIMEOUT)
+        monkeypatch.setattr(event_loop._BaseSelector, "select", recording)
+        for _ in range(10):
+            await asyncio.sleep(0)
+
+    loop.run_until_complete(main())
+    assert polls == []
 
 
 def test_no_wake_up_is_lost_even_after_the_pipe_was_full(loop):
