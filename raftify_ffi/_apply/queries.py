@@ -103,7 +103,7 @@ class Queries:
             answer = self._shared.get(data)
             if answer is None or answer.done():
                 answer = self._shared[data] = self._loop.create_future()
-                queries.append(Query(self._query, "", data, answer))
+                queries.append(Query(self._query, "", b"", data, answer))
             self._running[token] = answer
 
         try:

@@ -31,8 +31,10 @@ class Query(Struct, eq=False):
     """A query that runs, or waits for its turn."""
 
     work: Work
-    #: The method's name and its encoded arguments, or `""` and the whole encoded call.
+    #: The method's name, the encoded path to its part, and its encoded arguments. For a client's query, the first two
+    #: are empty and `data` is the whole call.
     method: str
+    path: bytes
     data: bytes
     #: Receives the outcome. Cancelling it drops or abandons the query.
     future: asyncio.Future[Any]

@@ -2,7 +2,7 @@
 
 Queries are arbitrary Python code: they can take any amount of time, and cannot be interrupted.
 
-    query ─┬─► was fast recently, with the same arguments: runs on the event loop
+    query ─┬─► was fast recently, with the same part and arguments: runs on the event loop
            └─► thread ─┬─► finishes within 5 ms, while the event loop blocks on it
                        └─► takes longer: the event loop continues, and gets the result later
 
@@ -122,7 +122,7 @@ class QueryThreads:
         self._settings = InterpreterSettings()
         self._loop = asyncio.get_running_loop()
         #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
-        self._quick: dict[tuple[str, bytes], float] = {}
+        self._quick: dict[tuple[str, bytes, bytes], float] = {}
         self._encoding = threading.Lock()
         self._threads: list[_Thread] = []
         self._idle: list[_Thread] = []
@@ -152,7 +152,7 @@ class QueryThreads:
         begun = time.monotonic()
         fast: deque[Query] = deque()
         for query in queries:
-            last_fast = self._quick.get((query.method, query.data))
+            last_fast = self._quick.get((query.method, query.path, query.data))
             if last_fast is not None and 0.0 <= begun - last_fast < _REPEAT_WINDOW_S:
                 fast.append(query)
             else:
@@ -185,7 +185,7 @@ class QueryThreads:
 
         self._settle(query)
         if query.seconds >= _LOOP_STALL_S:
-            self._quick[query.method, query.data] = query.begun + _LOOP_BAN_S
+            self._quick[query.method, query.path, query.data] = query.begun + _LOOP_BAN_S
 
     def _flush_soon(self) -> None:
         if not self._is_due:
@@ -309,10 +309,10 @@ class QueryThreads:
         elif not query.future.done():
             query.future.set_result(query.result)
 
-        key = query.method, query.data
+        key = query.method, query.path, query.data
         is_banned = self._quick.get(key, 0.0) > query.begun
         if not is_banned:
-            if query.seconds < _FAST_QUERY_S and len(query.data) <= _MAX_TIMED_QUERY_BYTES:
+            if query.seconds < _FAST_QUERY_S and len(query.path) + len(query.data) <= _MAX_TIMED_QUERY_BYTES:
                 if len(self._quick) >= _MAX_TIMED_QUERIES:
                     self._quick.clear()
                 self._quick[key] = query.begun

@@ -58,6 +58,7 @@ class _QueryRoute:
     interface: Interface
     work: Work
     name: str
+    path: bytes
     write: Callable[[tuple[Any, ...], dict[str, Any]], bytes]
     result: Callable[[bytes], Any]
 
@@ -276,7 +277,8 @@ class NodeCaller(Caller):
         queries = self._query_batches
         if queries is None or queries.node is not self.running or asyncio._get_running_loop() is not queries.node.home:
             return self._run_query_at_home(route, data, timeout)
-        return queries.put(route.work, route.name, data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+        timeout_ms = DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout)
+        return queries.put(route.work, route.name, route.path, data, timeout_ms)
 
     async def _run_query_at_home(self, route: _QueryRoute, data: bytes, timeout: Timeout) -> bytes | None:
         """Waits for the node to open, and moves to its event loop."""
@@ -335,8 +337,8 @@ def _query_route(machine: Machine, query: Query[Any, Any, Any], path: Path | Non
     result = result_reader(query, signature, interface.version)
 
     work = partial(answer_local_query, machine, interface, method)
-    route = _QueryRoute(interface, work, signature.where, signature.write, result)
-    routes.keep(query if path is None else (query, path.data), route, len(suffix_of(path)))
+    route = _QueryRoute(interface, work, signature.where, suffix_of(path), signature.write, result)
+    routes.keep(query if path is None else (query, path.data), route, len(route.path))
     return route
 
 

@@ -33,7 +33,7 @@ class QueryBatches:
         #: The queries that wait for each barrier.
         self._waiting: dict[Barrier, list[Query]] = {}
 
-    def put(self, work: Work, method: str, data: bytes, timeout_ms: int) -> asyncio.Future[bytes | None]:
+    def put(self, work: Work, method: str, path: bytes, data: bytes, timeout_ms: int) -> asyncio.Future[bytes | None]:
         """Returns a future for the result of `work`, which runs once all previously acknowledged writes are applied."""
         loop = self.node.home
         barrier = self._readers.next_barrier(timeout_ms)
@@ -47,7 +47,7 @@ class QueryBatches:
             queries = self._waiting[barrier] = []
 
         future: asyncio.Future[bytes | None] = loop.create_future()
-        queries.append(Query(work, method, data, future))
+        queries.append(Query(work, method, path, data, future))
         return future
 
     def _barrier_ended(self, barrier: Barrier, limit: float | None, passed: asyncio.Future[None]) -> None:

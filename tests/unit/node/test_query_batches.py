@@ -35,6 +35,15 @@ class Calculator(Replicated):
         return 1
 
 
+class Wallet(Replicated):
+    small: Purse
+    large: Purse
+
+    def __init__(self) -> None:
+        self.small = Purse()
+        self.large = Purse()
+
+
 def record_calls(monkeypatch, owner, name):
     calls = []
     method = getattr(owner, name)
@@ -80,6 +89,15 @@ async def test_queries_of_a_batch_do_not_share_their_decimal_context(tmp_path):
         for _ in range(3):  # repeated queries run on the event loop
             seen = await asyncio.gather(*(raft.call(Calculator.swap_precision, digits) for digits in range(1, 9)))
             assert seen == [decimal.getcontext().prec] * 8
+
+
+async def test_a_query_that_was_fast_on_one_part_does_not_block_the_loop_for_another(tmp_path, monkeypatch):
+    for name in ("_FAST_QUERY_S", "_REPEAT_WINDOW_S"):
+        monkeypatch.setattr(query_threads, name, TIMEOUT)
+
+    async with one_node(tmp_path, Wallet()) as raft:
+        threads = [await raft.at(part).call(Purse.thread) for part in ("small", "small", "large")]
+        assert [thread == threading.get_ident() for thread in threads] == [False, True, False]
 
 
 async def test_a_deadline_ends_only_the_unfinished_queries_that_have_it(tmp_path, gate):
