@@ -101,6 +101,8 @@ def test_the_other_hosts_do_not_notice(tmp_path):
             workers[lost].close()
             workers[lost].wait()
             workers[lost] = hosts[lost].start([*MANAGE, "db_worker", "--no-reload"])
+            # The killed worker may hold the write lock for 3 s. With an election on top, writers would exceed their 5 s.
+            wait_for_orders(HOSTS)
         (tmp_path / "stop").touch()
         assert [writer.wait(TIMEOUT) for writer in writers] == [0] * 6
         for site in sites:
