@@ -146,6 +146,7 @@ async def test_the_programs_logger_hears_the_log_of_its_node_alone(
     async with RaftServiceClient.connect(rafts[0].addr) as client:
         with pytest.raises(ApplyError):
             await client.propose(b"no pair", timeout=TIMEOUT)
+    await rafts[1].wait_for(ready=True, timeout=TIMEOUT)
     await asyncio.gather(*(raft.close() for raft in rafts))
     await runs
     for raft, log in zip(rafts, logs):
