@@ -22,6 +22,7 @@ import threading
 import time
 import weakref
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
@@ -259,7 +260,12 @@ class LoopThread(Generic[C]):
 
     def _run(self, loop: EventLoop) -> None:
         try:
-            loop.run_until_complete(self._serve())
+            serving = loop.create_task(self._serve())
+            while not serving.done():
+                # asyncio ends the loop if a task raises one of these, as after `sys.exit()` in a command. No signal
+                # handler runs on this thread, and the node needs the loop to stop and to report the reason.
+                with suppress(SystemExit, KeyboardInterrupt):
+                    loop.run_until_complete(serving)
             loop.run_until_complete(loop.shutdown_asyncgens())
         finally:
             self._takes_calls = False

@@ -25,7 +25,7 @@ class Pointer:
     The lock is reentrant, because a signal handler may request the status in the middle of a call.
     """
 
-    __slots__ = ("_address", "_destructor", "_free_error", "_inside", "_lock", "_raw", "_unused", "number")
+    __slots__ = ("_address", "_destructor", "_free_error", "_inside", "_lock", "_raw", "_unused", "explain", "number")
 
     def __init__(self, raw: Any, destructor: Callable[[Any], None], number: int, name: str) -> None:
         self._raw = raw
@@ -38,9 +38,11 @@ class Pointer:
         self._free_error: RaftError = Closed(f"{name} is closed")
         #: The source number that identifies this object in queue records.
         self.number = number
+        #: Lets the owner add what it knows to the error of a call.
+        self.explain: Callable[[RaftError], RaftError] = lambda error: error
 
     def _gone(self) -> RaftError:
-        return type(self._free_error)(self._free_error.message, committed=False)
+        return self.explain(type(self._free_error)(self._free_error.message, committed=False))
 
     def _call(self, function: Any, *arguments: Any) -> None:
         """Calls `function(raw, *arguments, error)` and raises any error it reports.
@@ -54,7 +56,7 @@ class Pointer:
                 raise self._gone()
             status = function(raw, *arguments, slot)
         if status != 0:
-            raise take_error(status, slot[0])
+            raise self.explain(take_error(status, slot[0]))
 
     def _call_keeping_gil(self, function: Callable[..., int], *arguments: int | bytes) -> None:
         """Like `_call`, for a function from `keeping_gil`."""
@@ -64,7 +66,7 @@ class Pointer:
                 raise self._gone()
             status = function(self._address, *arguments, int(ffi.cast(ADDRESS, slot)))
         if status != 0:
-            raise take_error(status, slot[0])
+            raise self.explain(take_error(status, slot[0]))
 
     def __enter__(self) -> Any:
         with self._lock:

@@ -8,13 +8,12 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, Generic, NoReturn, Protocol, TypeVar, cast
 
-from .._bridge.registry import reap_closed_loops
 from .._calls.caller import caller_of
 from .._client.blocking import BlockingClient, BlockingWithin
 from .._client.blocking_watch import BlockingWatch
 from .._client.client import RaftServiceClient, client_for
 from .._client.client_threads import ClientThreads
-from .._errors import Closed, Forked, LeadershipLost, RaftError, RaftTimeout
+from .._errors import Closed, Forked, LeadershipLost, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
@@ -82,7 +81,7 @@ class _NodeThread(ClientThreads):
             )
         if self.is_closed:
             self._thread.block_daemon_at_exit()
-            raise Closed(f"node {self._raft.node_id} is closed", committed=False)
+            raise self._closed_error()
         return super().run(
             what,
             partial(self._as_client, work) if what in _CLIENT_CALLS else work,
@@ -90,7 +89,14 @@ class _NodeThread(ClientThreads):
             limit=limit,
         )
 
+    def _closed_error(self) -> RaftError:
+        error = Closed(f"node {self._raft.node_id} is closed", committed=False)
+        node = self._raft._running
+        return error if node is None else node.explain(error)
+
     async def _as_client(self, work: Callable[[RaftServiceClient], Awaitable[T]], _: object) -> T:
+        if self._raft.is_finished():
+            raise self._closed_error()
         async with client_for(caller_of(self._raft), self._raft.addr) as client:
             return await work(client)
 
@@ -101,7 +107,6 @@ class _NodeThread(ClientThreads):
         if self._is_inside_node():
             return self._thread.end()  # the node cannot stop until the caller has returned
         super().close()
-        reap_closed_loops()  # `SystemExit` in a command ends the thread without closing the node
 
 
 class _Events(BlockingWatch[Event]):
@@ -150,13 +155,20 @@ class BlockingRaft(BlockingClient, Generic[S]):
         """Stops the node and releases its directory, like `Raft.close`."""
         milliseconds(timeout)  # reject an invalid timeout on the caller's thread
         if (thread := self._threads.existing()) is not None:
-            thread.close_subject = lambda _: self._raft.close(timeout=timeout)
+            raft = self._raft  # a finalizer holds the thread, so a reference to `self` would never be freed
+            thread.close_subject = lambda _: raft.close(timeout=timeout)
         self._threads.close()
 
     def wait(self, *, timeout: Duration | None = None) -> None:
         """Waits until the node stops, like `Raft.wait`."""
         with suppress(Closed):
             self._run("wait()", lambda raft: raft.wait(timeout=timeout))
+
+        # The thread is gone if the node was closed after it had failed.
+        node = self._raft._running
+        failure = None if node is None else node.ended.peek()
+        if failure is not None:
+            raise plain_copy(failure)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a node cannot be pickled; pass connect_blocking(raft.addr) to the other process instead")
@@ -211,7 +223,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
         except RaftTimeout:
             return 503, f"the event loop of node {self.node_id} is blocked; look for a slow command or read"
         except Closed:
-            return 503, f"node {self.node_id} is closed"
+            return 503, self.status.error or f"node {self.node_id} is closed"
 
     # ---- calls -------------------------------------------------------------------------------------------------------
 
@@ -246,7 +258,8 @@ class BlockingRaft(BlockingClient, Generic[S]):
     def leadership(self, *, timeout: Duration | None = None) -> Iterator[BlockingLeadership]:
         """Returns a context manager that waits up to `timeout` for this node to become the leader.
 
-        If the node has lost leadership, the end of the block raises `LeadershipLost`.
+        If the node has lost leadership, the end of the block raises `LeadershipLost`. The wait raises `Closed` once the
+        node is closed.
 
         Example:
             ```python

@@ -48,7 +48,8 @@ async def wait_for_conditions(
         # A stopped node serves no requests, but its store keeps what it has applied.
         if has_stopped and (leader or ready or is_behind):
             await asyncio.sleep(0)  # let other tasks run before raising
-            raise Closed(f"{node.name} has stopped{': ' + status.error if status.error else ''}")
+            reason = f": {status.error}" if status.error else ""
+            raise node.explain(Closed(f"{node.name} has stopped{reason}"))
         if not lacks_leader and not is_behind:
             return status
 

@@ -102,7 +102,7 @@ class Lifecycle:
         if isinstance(error, ApplyError) and error.index is not None and applier is not None:
             error.__cause__ = applier.raised.pop(error.index, None)
         self.node.measures.failed(error)
-        return error
+        return self.node.explain(error)
 
     def close_hard(self) -> bool:
         return self.shutdown.close_hard()

@@ -59,6 +59,8 @@ class RunningNode:
         self.caught_up = False
         #: False once the node has begun its final snapshot.
         self.accepts_proposals = True
+        #: The error that has stopped the node. It is known before shutdown is complete.
+        self.stop_error: RaftError | None = None
         #: Set when shutdown is complete: to None after a close, otherwise to the error that stopped the node.
         self.ended: Latch[RaftError | None] = Latch()
 
@@ -106,6 +108,7 @@ class RunningNode:
         """Takes the engine's node, which has just opened."""
         self.native_or_none = native
         self.tasks = TaskReports(native)
+        native.explain = self.explain
 
     def abandon_in_child(self) -> None:
         """Makes every call in a forked child raise `Forked`."""
@@ -159,7 +162,7 @@ class RunningNode:
         """Returns the calling event loop's outbox."""
         self.bridge.check()
         if not self.accepts_proposals:
-            raise Closed(f"{self.name} is closed", committed=False)
+            raise self.explain(Closed(f"{self.name} is closed", committed=False))
         outboxes = self.session_outboxes if in_session else self.outboxes
         return outbox_of(outboxes, self.bridge, self.native, in_session, self.measures, self.request_timeout)
 
@@ -240,8 +243,22 @@ class RunningNode:
             return None
         return MachineFailed(f"{self.name} was stopped, because the task that runs its store failed: {text_of(fault)}")
 
+    def explain(self, error: RaftError) -> RaftError:
+        """Returns a call's error. If it is `Closed` and the node has failed, it gets the reason."""
+        if not isinstance(error, Closed):
+            return error
+
+        if self.stop_error is not None:
+            error.args = (f"{self.name} has stopped: {self.stop_error}",)
+            error.__cause__ = self.stop_error
+        elif self.applier is not None and self.applier.fault is not None:
+            error.args = (str(self.store_failure()),)
+            error.__cause__ = self.applier.fault
+        return error
+
     def save_final_status(self, error: RaftError | None) -> Status:
         """Saves the final status, including the error that stops the node."""
+        self.stop_error = error
         try:
             last = self._read_status()
         except RaftError:

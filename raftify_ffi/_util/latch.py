@@ -31,6 +31,10 @@ class Latch(Generic[T]):
     def is_set(self) -> bool:
         return bool(self._value)
 
+    def peek(self) -> T | None:
+        """Returns the value, or None until it is set."""
+        return self._value[0] if self._value else None
+
     def set(self, value: T) -> None:
         with self._lock:
             if self._value:

@@ -1,0 +1,56 @@
+"""The calls of a node that has failed say why."""
+
+import errno
+
+import pytest
+from harness import quick_config
+from polling import TIMEOUT
+
+from raftify_ffi import Closed, MachineFailed, Raft, Replicated, command, query
+
+REASON = "the cause of the failure"
+
+
+class Failing(Replicated):
+    @command
+    def fail(self, kind: str) -> None:
+        kinds = {"disk": OSError, "exit": SystemExit, "interrupt": KeyboardInterrupt}
+        raise kinds[kind](errno.EIO, REASON)
+
+    @query
+    def get(self) -> int:
+        return 0
+
+
+def check_calls(raft):
+    for call in (
+        lambda: raft.call(Failing.fail, "disk"),
+        lambda: raft.call(Failing.get),
+        lambda: raft.read(id),
+        lambda: raft.wait_for(ready=True),
+        lambda: next(raft.watch(Failing.get)),
+        raft.snapshot,
+        raft.step_down,
+        raft.get_peers,
+    ):
+        with pytest.raises(Closed, match=REASON):
+            call()
+
+    status, text = raft.readyz(timeout=TIMEOUT)
+    assert status == 503 and REASON in text
+
+
+@pytest.mark.parametrize("kind", ["disk", "exit", "interrupt"])
+def test_a_blocking_node_reports_its_failure_before_and_after_it_is_closed(tmp_path, kind):
+    with Raft.build_blocking(1, "127.0.0.1:0", Failing(), quick_config(tmp_path)) as raft:
+        with pytest.raises(MachineFailed, match=REASON):
+            raft.call(Failing.fail, kind)
+        with pytest.raises((Closed, MachineFailed), match=REASON):  # it is still stopping
+            raft.read(id)
+        with pytest.raises(MachineFailed, match=REASON):
+            raft.wait()
+        check_calls(raft)
+
+    with pytest.raises(MachineFailed, match=REASON):
+        raft.wait()
+    check_calls(raft)
