@@ -29,16 +29,18 @@ class OpenTransaction:
     owes_sign_of_life: bool = False
     #: Clients before release 0.4.0 send a heartbeat only once a second.
     has_frequent_heartbeats: bool = True
-    #: The seconds that its client needs for a large transfer. Neither timeout is shorter.
-    allowance: float = 0.0
     #: The number of its last request, and the verdict for a retry of it.
     number: int = 1
     verdict: Verdict = DONE
+    #: The highest number that has arrived, even if that request has no verdict yet.
+    received_number: int = 1
     #: Distinguishes it from a transaction that another copy of its `BEGIN` has opened.
     token: bytes = field(default_factory=lambda: os.urandom(TOKEN_BYTES))
     #: When it got the lock, and when the batch with its latest request ended.
     began: float = 0.0
     answered_at: float = 0.0
+    #: When the batch with its latest statement ended. It is infinite until then.
+    result_sent_at: float = math.inf
     #: When another writer first waited for it, and how much later one last did. Each waiter gives up at its own deadline.
     blocks_since: float = math.inf
     blocked_seconds: float = 0.0

@@ -176,13 +176,16 @@ class WriteLock(Generic[T]):
 
         if (holder := self.holder) is None:
             return
+        holder.result_sent_at = min(holder.result_sent_at, now)
+
+        allowance = self._slow_clients.allowance(holder, now)
         if holder.idle_deadline == math.inf:
-            holder.idle_deadline = now + max(self._limits.idle_timeout, holder.allowance)
+            holder.idle_deadline = now + max(self._limits.idle_timeout, allowance)
         if holder.heartbeat_deadline == math.inf:
             timeout = self._limits.heartbeat_timeout
             if holder.owes_sign_of_life:
                 timeout = min(timeout, _SIGN_OF_LIFE_S)
-            holder.heartbeat_deadline = now + max(timeout, holder.allowance)
+            holder.heartbeat_deadline = now + max(timeout, allowance)
             holder.answered_at = now
 
     def wake_at(self, now: float) -> float:
@@ -247,10 +250,7 @@ class WriteLock(Generic[T]):
         transaction.began = now
         transaction.has_frequent_heartbeats = request.header is not None
 
-        allowance = self._slow_clients.allowance(transaction.options.client, now)
-        if allowance is not None:
-            transaction.allowance = allowance
-        elif request.id in self._waiters:
+        if request.id in self._waiters and not self._slow_clients.was_late(transaction.options.client, now):
             transaction.owes_sign_of_life = transaction.has_frequent_heartbeats
 
         self._ended.pop(request.id, None)  # it begins again if its first statement has failed
@@ -279,7 +279,14 @@ class WriteLock(Generic[T]):
 
         if request.action is Action.HEARTBEAT:
             return Decision.ACKNOWLEDGE
-        return Decision.REPEAT if request.number <= holder.number else Decision.STEP
+        if request.number <= holder.number:
+            return Decision.REPEAT
+
+        if request.number > holder.received_number:  # a statement that waits for the disk is offered again
+            self._slow_clients.note_step(holder, request, now)
+        holder.received_number = request.number
+        holder.result_sent_at = math.inf
+        return Decision.STEP
 
     # ---- timeouts ----------------------------------------------------------------------------------------------------
 

@@ -102,7 +102,7 @@ def test_stall_does_not_end_the_reservation_for_a_replay(driver):
     ("reply", "statement", "late_at", "next_at", "timeout"),
     [
         pytest.param(b"", LARGE, 8, 10, 16, id="slow upload"),
-        pytest.param(LARGE, b"", 8, 10, 16, id="slow download"),
+        pytest.param(LARGE, b"", 8, 10, LIMITS.heartbeat_timeout, id="no large result this time"),
         pytest.param(b"", LARGE, 100, 110, LIMITS.write_timeout, id="at most write_timeout"),
         pytest.param(b"", LARGE, 8, 1000, LIMITS.heartbeat_timeout, id="forgotten"),
         pytest.param(b"", b"", 8, 10, LIMITS.heartbeat_timeout, id="blocked event loop"),
@@ -115,3 +115,39 @@ def test_only_a_slow_transfer_extends_a_clients_next_timeout(driver, reply, stat
 
     driver.offer([begin(b"replay")], next_at)
     assert wait_for_turn(driver, Command(None), next_at) == pytest.approx(next_at + timeout)
+
+
+def run_step(driver, id, now, statement=b"", result=b""):
+    """Runs the holder's next statement, and then a heartbeat."""
+    holder = driver.lock.holder
+    driver.offer([Command(Request(id, holder.number + 1, Action.RUN, statement))], now)
+    holder.verdict = Reply(result)
+    heartbeat = Request(id, 0, Action.HEARTBEAT, b"", header=RequestHeader(1, is_reading=True))
+    driver.offer([Command(heartbeat)], now)
+
+
+@pytest.mark.parametrize(("result", "statement"), [(LARGE * 4, b""), (b"", LARGE * 4)], ids=["download", "upload"])
+@pytest.mark.parametrize(
+    ("earlier_steps", "size", "seconds", "timeout"),
+    [
+        pytest.param(1, None, 0.01, LIMITS.heartbeat_timeout, id="the process had stalled"),
+        pytest.param(1, None, 8, 16, id="slow again"),
+        pytest.param(1, len(LARGE), 0.01, 16, id="a smaller transfer"),
+        pytest.param(0, None, 0.01, 16, id="an earlier transfer"),
+    ],
+)
+def test_client_loses_its_longer_timeout_once_the_same_transfer_is_quick(
+    driver, result, statement, earlier_steps, size, seconds, timeout
+):
+    run_step(driver, b"holder", 0)
+    run_step(driver, b"holder", 0, result=result)
+    wait_for_turn(driver, Command(None), 0)
+    driver.offer([Command(Request(b"holder", 4, Action.RUN, statement))], 8)
+
+    driver.offer([begin(b"replay")], 10)
+    for _ in range(earlier_steps):
+        run_step(driver, b"replay", 10)
+    run_step(driver, b"replay", 10, result=result[:size])
+    killed_at = 10 + seconds
+    run_step(driver, b"replay", killed_at, statement[:size], result)
+    assert wait_for_turn(driver, Command(None), killed_at) == pytest.approx(killed_at + timeout)
