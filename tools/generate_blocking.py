@@ -38,7 +38,6 @@ ASYNC_ONLY = {
     "Raft": {
         "build": "`Raft.build_blocking` creates the node",
         "build_blocking": "it creates the blocking node",
-        "join_cluster": "it creates an async node; `request_id`, `Raft.build_blocking` and `join` do the same",
         "run": "a blocking node is already running",
         "serve_forever": "on a running node, it is `wait`",
         "store": "another thread would see half of a command; `read` and `stale_read` run on the node's thread",

@@ -4,13 +4,26 @@ cluster."""
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+import os
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from .._errors import InvalidArgument
 from .address import checked_address, checked_node_id
 from .peers import Peers, checked_peers
+
+#: These ids are above the highest one that a cluster accepts.
+_PROVISIONAL_IDS: Final = range(10**19, 10**19 + 2**32)
+
+
+def provisional_id() -> int:
+    """Returns a provisional id. It is random, so that nodes which name a file after it never share one."""
+    return _PROVISIONAL_IDS[int.from_bytes(os.urandom(4), "big")]
+
+
+def is_provisional_id(node_id: int) -> bool:
+    return int(node_id) in _PROVISIONAL_IDS
 
 
 @dataclass(frozen=True)
@@ -36,6 +49,11 @@ class ClusterJoinTicket:
         if self.raft_addr != "":
             checked_address(self.raft_addr, "raft_addr")
         object.__setattr__(self, "peers", checked_peers(self.peers) or Peers())
+
+    @property
+    def is_provisional(self) -> bool:
+        """Whether the cluster was unavailable, so that the id is only a placeholder for `Raft.build`."""
+        return is_provisional_id(self.reserved_id)
 
     def get_reserved_id(self) -> int:
         """Returns the id that the cluster has reserved for the new node."""
@@ -85,6 +103,11 @@ class ClusterJoinTicket:
         return cls.from_dict(facts)
 
 
+def contacts_of(ticket: ClusterJoinTicket, node_id: int, raft_addr: str) -> Peers:
+    """Returns the ticket's other members. A new node that is among its own peers would be an initial member."""
+    return Peers({peer: addr for peer, addr in ticket.peers.items() if peer != node_id and addr != raft_addr})
+
+
 def checked_tickets(given: object) -> list[ClusterJoinTicket]:
     """Normalizes the argument of `join` (one ticket, several, or None) to a list."""
     tickets = [given] if isinstance(given, ClusterJoinTicket) else given
@@ -98,14 +121,14 @@ def checked_tickets(given: object) -> list[ClusterJoinTicket]:
     return list(tickets)
 
 
-def ticket_for_node(node_id: int, given: object) -> ClusterJoinTicket:
+def ticket_for_node(node_id: int, given: object, is_own: Callable[[ClusterJoinTicket], bool]) -> ClusterJoinTicket:
     """Returns a node's own ticket from the argument of `join`. Raises `InvalidArgument` if there is none."""
     tickets = checked_tickets(given)
     if not tickets:
         raise InvalidArgument("join() needs a ticket; pass one, or call prepare_join(ticket) first")
 
     for ticket in tickets:
-        if ticket.reserved_id == node_id:
+        if is_own(ticket):
             return ticket
     raise InvalidArgument(
         f"the ticket is for id {tickets[0].reserved_id}, but this is node {node_id}; build the node with the ticket's id"

@@ -24,8 +24,9 @@ from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
 from .._replicated.context import RUNNING
 from .blocking_leadership import BlockingLeadership
-from .join import split_addresses
+from .join import ClusterJoin
 from .raft import Raft
+from .requested_ids import request_id, split_addresses
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -54,8 +55,8 @@ class _NodeThread(ClientThreads):
         drain_timeout = config.drain_timeout or DEFAULT_DRAIN_TIMEOUT_S
         self._thread.exit_timeout += config.shutdown_snapshot_timeout + config.request_timeout + drain_timeout
 
-    async def start(self) -> None:
-        await self._raft.run()
+    async def start(self, start_node: Callable[[], Awaitable[None]]) -> None:
+        await start_node()
         self._watcher = asyncio.create_task(self._end_with_node())
 
     async def _end_with_node(self) -> None:
@@ -130,7 +131,7 @@ class _Events(BlockingWatch[Event]):
 
 
 class BlockingRaft(BlockingClient, Generic[S]):
-    """A node that runs on its own thread. Start one with `Raft.build_blocking`.
+    """A node that runs on its own thread. Start one with `Raft.build_blocking` or `BlockingRaft.join_cluster`.
 
     It has the calls of `Raft` and `BlockingClient`, and is thread-safe. It runs until the end of its `with` block, until
     `close()`, or until the interpreter exits. Ctrl-C interrupts a call, and leaves its outcome unknown.
@@ -138,12 +139,12 @@ class BlockingRaft(BlockingClient, Generic[S]):
 
     _run: _RunOnNode  # type: ignore[assignment]  # the inherited methods call the node like a client
 
-    def __init__(self, raft: Raft[S]) -> None:
+    def __init__(self, raft: Raft[S], *, _start: Callable[[], Awaitable[None]] | None = None) -> None:
         self._raft = raft
         self._threads = thread = _NodeThread(raft)
         self._run = cast("_RunOnNode", thread.run)
         try:
-            self._run("build_blocking()", lambda _: thread.start())
+            self._run("build_blocking()", lambda _: thread.start(_start or raft.run))
         except BaseException:
             self.close()
             raise
@@ -291,10 +292,27 @@ class BlockingRaft(BlockingClient, Generic[S]):
         tls: TlsConfig | None = None,
     ) -> ClusterJoinTicket:
         """Reserves an id in a running cluster, and returns the ticket for `join`, like `Raft.request_id`."""
-        named = [addr for addr in (raft_addr, peer_addr) if addr is not None]
-        own_addr, peers = split_addresses([*addrs, *named])
+        own_addr, peers = split_addresses(addrs, raft_addr, peer_addr)
         with BlockingClient(*peers, tls=tls) as client:
-            return client.reserve_id(own_addr, timeout=timeout)
+            return client._run("request_id()", partial(request_id, raft_addr=own_addr, timeout=timeout))
+
+    @staticmethod
+    def join_cluster(
+        raft_addr: str,
+        store: T,
+        cfg: Config | None = None,
+        *,
+        seeds: Sequence[str],
+        timeout: Timeout = DEFAULT,
+        replace: int | None = None,
+    ) -> BlockingRaft[T]:
+        """Starts a node on its own thread as a member of an existing cluster, like `Raft.join_cluster`."""
+        join = ClusterJoin(Raft, raft_addr, store, cfg, seeds, timeout, replace)
+        with BlockingClient(*seeds, tls=join.config.tls) as client:
+            ticket = client._run("join_cluster()", join.get_ticket)
+
+        raft = join.build(ticket)
+        return BlockingRaft(raft, _start=partial(join.start, raft, ticket))
 
     # ---- generated from `Raft` by tools/generate_blocking.py; do not edit --------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Joins a new node to a running cluster, using an id that the cluster has reserved for it."""
+"""`join_cluster`: resumes the member in the node's directory, or joins a running cluster under a new id."""
 
 from __future__ import annotations
 
@@ -6,98 +6,121 @@ import asyncio
 import time
 from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, Generic, TypeVar
 
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument, MembershipError
 from .._ffi.logs import raft_log
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
-from .._model.address import checked_address, checked_node_id
+from .._model.address import checked_node_id
 from .._model.config import Config
 from .._model.events import EventStream, PeerRefused
 from .._model.peers import Peers
 from .._model.status import Status
 from .._model.store_kind import STORE_MISMATCH_ADVICE
-from .._model.ticket import ClusterJoinTicket
-from .._model.tls import TlsConfig
+from .._model.ticket import ClusterJoinTicket, contacts_of
 from .._util.cancel_scope import cancel_all
+from .._util.threads import in_thread
+from .member_directories import MemberDirectory, member_to_resume, read_directories, recorded_members
 from .raft import Raft
+from .requested_ids import ask_for_id
 
 S = TypeVar("S")
 
 _HANDSHAKE_TIMEOUT_S: Final = 2.0
+#: How long a restarting member waits for a seed, which knows whether it has been removed meanwhile.
+_SEED_TIMEOUT_S: Final = 3.0
 
 
-def split_addresses(addrs: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """Splits the arguments of `request_id` into the new node's address, which may be empty, and its peers' addresses."""
-    if not addrs:
-        raise InvalidArgument("request_id takes (peer_addr) or (raft_addr, peer_addr, …)")
-    if len(addrs) == 1:
-        return "", addrs
-    return checked_address(addrs[0], "raft_addr"), addrs[1:]
+class ClusterJoin(Generic[S]):
+    """The steps of one `join_cluster` call, which share its deadline: `get_ticket`, `build` and `start`."""
+
+    def __init__(
+        self,
+        kind: type[Raft[S]],
+        raft_addr: str,
+        store: S,
+        cfg: Config | None,
+        seeds: Sequence[str],
+        timeout: Timeout,
+        replace: int | None,
+    ) -> None:
+        if isinstance(seeds, str):
+            raise InvalidArgument(f"seeds={seeds!r}: seeds must be a list of addresses, as in seeds=[{seeds!r}]")
+        # Validate the arguments before consuming an id.
+        self.config = kind(1, raft_addr, store, cfg, Peers()).config
+        self._replace = None if replace is None else checked_node_id(replace, "replace")
+
+        self._kind = kind
+        self._addr = raft_addr
+        self._store = store
+        self._seeds = seeds
+        self._has_default_timeout = timeout is DEFAULT
+        limit = seconds(timeout, self.config.conf_change_request_timeout)
+        self._time_left = partial(remaining, limit, time.monotonic())
+
+    async def get_ticket(self, client: RaftServiceClient) -> ClusterJoinTicket:
+        """Returns a ticket with the node's real id. `client` is connected to the seeds."""
+        directories = await in_thread(partial(read_directories, self.config))
+        recorded = recorded_members(directories, [self._addr])
+        if any(member.node_id != self._replace for member in recorded):
+            ticket = (await ask_for_id(client, self._addr, self._seed_timeout())).ticket
+        else:
+            ticket = await client.reserve_id(self._addr, timeout=self._time_left())
+
+        member = member_to_resume(directories, [self._addr], ticket)
+        if member is not None and member.node_id != self._replace:
+            return _ticket_to_resume(member, ticket)
+
+        # A lost member may have had the same address. Its id cannot be reused without its directory.
+        if ticket.is_provisional or ticket.reserved_id == self._replace:
+            ticket = await client.reserve_id(timeout=self._time_left())
+        if not _is_member(ticket):
+            await self._check_members(client, ticket)
+        return ticket
+
+    def build(self, ticket: ClusterJoinTicket) -> Raft[S]:
+        contacts = contacts_of(ticket, ticket.reserved_id, self._addr)
+        return self._kind(ticket.reserved_id, self._addr, self._store, self.config, contacts)
+
+    async def start(self, raft: Raft[S], ticket: ClusterJoinTicket) -> None:
+        """Starts the node, and makes it a member. If that fails, it closes the node."""
+        try:
+            await raft._start(self._time_left())
+            await _unless_store_differs(raft.events(), self._become_member(raft, ticket))
+        except BaseException:
+            await raft.close()
+            raise
+
+    def _seed_timeout(self) -> float:
+        time_left = self._time_left()
+        return _SEED_TIMEOUT_S if time_left is None else min(_SEED_TIMEOUT_S, time_left / 2)
+
+    async def _check_members(self, client: RaftServiceClient, ticket: ClusterJoinTicket) -> None:
+        if self._replace is not None and self._replace not in ticket.peers:
+            raise MembershipError(
+                f"replace={self._replace}: no member has this id; the members are {sorted(ticket.peers)}",
+                committed=False,
+            )
+        _warn_of_absent(await client.status(timeout=self._time_left()), self._replace)
+
+    async def _become_member(self, raft: Raft[S], ticket: ClusterJoinTicket) -> None:
+        if self._replace is not None and not _is_member(ticket):
+            async with RaftServiceClient.connect(*self._seeds, tls=self.config.tls) as client:
+                await client.members.replace(self._replace, raft.node_id, raft.addr, timeout=self._time_left())
+        await raft.join(ticket, timeout=DEFAULT if self._has_default_timeout else self._time_left())
 
 
-async def request_id(addrs: Sequence[str], timeout: Timeout, tls: TlsConfig | None) -> ClusterJoinTicket:
-    raft_addr, peers = split_addresses(addrs)
-    async with RaftServiceClient.connect(*peers, tls=tls) as client:
-        return await client.reserve_id(raft_addr, timeout=timeout)
+def _ticket_to_resume(member: MemberDirectory, ticket: ClusterJoinTicket) -> ClusterJoinTicket:
+    members = ticket.peers if member.node_id in ticket.peers else member.members
+    peers = Peers({**members, member.node_id: ticket.raft_addr})
+    cluster = member.cluster or ticket.incarnation
+    return ClusterJoinTicket(member.node_id, ticket.raft_addr, ticket.leader_addr, peers, incarnation=cluster)
 
 
-async def join_cluster(
-    kind: type[Raft[S]],
-    raft_addr: str,
-    store: S,
-    cfg: Config | None,
-    seeds: Sequence[str],
-    timeout: Timeout,
-    replace: int | None,
-) -> Raft[S]:
-    """Reserves an id, starts the node and joins the cluster, replacing the member `replace` if given. Returns the
-    running member as an instance of `kind`.
-    """
-    if isinstance(seeds, str):
-        raise InvalidArgument(f"seeds={seeds!r}: seeds must be a list of addresses, as in seeds=[{seeds!r}]")
-    # Validate the arguments before consuming an id.
-    config = kind(1, raft_addr, store, cfg, Peers()).config
-    if replace is not None:
-        checked_node_id(replace, "replace")
-    left = partial(remaining, seconds(timeout, config.conf_change_request_timeout), time.monotonic())
-
-    async with RaftServiceClient.connect(*seeds, tls=config.tls) as client:
-        ticket = await client.reserve_id(raft_addr, timeout=left())
-        if replace is not None and ticket.reserved_id == replace:
-            # The lost member had the same address. Its id cannot be reused without its directory.
-            ticket = await client.reserve_id(timeout=left())
-        members = await client.status(timeout=left())
-    if ticket.reserved_id in (*members.voters, *members.learners):
-        replace = None  # an earlier call has already made this node a member
-    elif replace is not None and replace not in (*members.voters, *members.learners):
-        raise MembershipError(
-            f"replace={replace}: no member has this id; the members are {sorted((*members.voters, *members.learners))}",
-            committed=False,
-        )
-    else:
-        _warn_of_absent(members, replace)
-    # The peers are only contacts. If they included the node's own address, a node with an empty directory would
-    # consider itself an initial member.
-    contacts = {
-        node_id: addr for node_id, addr in ticket.peers.items() if node_id != ticket.reserved_id and addr != raft_addr
-    }
-    raft = kind(ticket.reserved_id, raft_addr, store, config, Peers(contacts))
-
-    async def become_member() -> None:
-        if replace is not None:
-            async with RaftServiceClient.connect(*seeds, tls=config.tls) as client:
-                await client.members.replace(replace, raft.node_id, raft.addr, timeout=left())
-        await raft.join(ticket, timeout=DEFAULT if timeout is DEFAULT else left())
-
-    try:
-        await raft._start(left())
-        await _unless_store_differs(raft.events(), become_member())
-    except BaseException:
-        await raft.close()
-        raise
-    return raft
+def _is_member(ticket: ClusterJoinTicket) -> bool:
+    """Returns whether an earlier call has already added the ticket's node to the cluster."""
+    return ticket.reserved_id in ticket.peers
 
 
 async def _unless_store_differs(events: EventStream, join: Awaitable[None]) -> None:

@@ -117,9 +117,9 @@ class RaftNode:
         """Joins this node to the cluster if one of the tickets has its id, and adds the nodes of
         the other tickets as members."""
         tickets = checked_tickets(tickets)
-        own = [ticket for ticket in tickets if ticket.reserved_id == self._raft.node_id]
+        own = [ticket for ticket in tickets if self._raft._is_own_ticket(ticket)]
         changes = self._raft.members
-        others = [ticket for ticket in tickets if ticket.reserved_id != self._raft.node_id]
+        others = [ticket for ticket in tickets if not self._raft._is_own_ticket(ticket)]
         for ticket in others:
             changes = changes.add(ticket.reserved_id, ticket.raft_addr, timeout=timeout)
         if own or not others:

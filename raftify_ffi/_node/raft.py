@@ -31,7 +31,7 @@ from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verific
 from .._model.events import EventStream
 from .._model.members import Change, MemberChanges
 from .._model.native_config import checked, invalid
-from .._model.peers import checked_peers, learners_of
+from .._model.peers import Peers, checked_peers, learners_of
 from .._model.prepare import quota_bytes
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Role, SnapshotInfo, Status
@@ -52,6 +52,7 @@ from .lifecycle import Lifecycle
 from .maintenance import run_maintenance
 from .node_caller import NodeCaller
 from .read import Read, run_reader
+from .requested_ids import completed_ticket, request_id, resolve_id, split_addresses
 from .running import RunningNode
 from .set_version import set_version
 from .voter_replacement import replace_lost_voters
@@ -102,7 +103,8 @@ class Raft(Generic[S]):
         config: Config | None = None,
         peers: Mapping[int, str] | None = None,
     ) -> None:
-        self._node_id = checked_node_id(node_id)
+        #: The id that the node was built with. If `request_id` returned it, the node may resume another one.
+        self._given_id = checked_node_id(node_id)
         self._raft_addr = checked_address(raft_addr, "raft_addr")
 
         if config is not None and not isinstance(config, Config):
@@ -126,6 +128,11 @@ class Raft(Generic[S]):
                 field="peers",
                 value=peers,
             )
+
+        self._node_id = resolve_id(self._given_id, self._raft_addr, config, self._peers)
+        if self._peers and self._given_id in self._peers and self._node_id != self._given_id:
+            self._peers = Peers(self._peers)
+            self._peers[self._node_id] = self._peers.pop(self._given_id)
 
         self._caller = NodeCaller(self._node_id, config, store, self._machine)
         self._join_ticket: ClusterJoinTicket | None = None
@@ -162,7 +169,8 @@ class Raft(Generic[S]):
         - `None`: node 1 bootstraps a single-node cluster. Any other node waits to be added.
 
         Args:
-            node_id: The node's id, unique in the cluster.
+            node_id: The node's id, unique in the cluster. If `request_id` returned it, and `log_dir` holds that
+                cluster's member at `raft_addr`, the node resumes as that member, with that member's id.
             raft_addr: The `host:port` at which other nodes and clients reach this node.
             store: The state machine: a `Replicated` object, or one that implements `StateMachine`.
             cfg: The settings. Defaults to `Config()`.
@@ -174,6 +182,7 @@ class Raft(Generic[S]):
         Raises:
             InvalidConfig: A setting or argument is invalid.
             InvalidArgument: An argument is invalid.
+            RaftTimeout: The id is from a provisional ticket, and there is no member to resume.
         """
         if cfg is not None and config is not None:
             raise TypeError("build() got the settings twice, as cfg and as config; pass only one of them")
@@ -738,7 +747,9 @@ class Raft(Generic[S]):
     ) -> Raft[T]:
         """Reserves an id, builds and starts a node, and adds it to an existing cluster. Returns the running node.
 
-        If the process is killed and repeats the call, the node resumes as the same member.
+        The same call restarts the node: if `log_dir` holds the member at `raft_addr`, the node resumes as that
+        member, even if no seed is running. It also finishes an interrupted join. Like `run`, a restart does not wait
+        for a leader.
 
         Args:
             raft_addr: The new node's `host:port`.
@@ -752,10 +763,17 @@ class Raft(Generic[S]):
         Raises:
             MembershipError: No member has the id given as `replace`.
         """
-        from .join import join_cluster
+        from .._client.client import RaftServiceClient
+        from .join import ClusterJoin
 
         refuse_inside_store("join_cluster()")
-        return await join_cluster(cast("type[Raft[T]]", cls), raft_addr, store, cfg, seeds, timeout, replace)
+        join = ClusterJoin(cast("type[Raft[T]]", cls), raft_addr, store, cfg, seeds, timeout, replace)
+        async with RaftServiceClient.connect(*seeds, tls=join.config.tls) as client:
+            ticket = await join.get_ticket(client)
+
+        raft = join.build(ticket)
+        await join.start(raft, ticket)
+        return raft
 
     @staticmethod
     async def request_id(
@@ -770,15 +788,21 @@ class Raft(Generic[S]):
         Call `request_id(peer_addr)`, or `request_id(raft_addr, peer_addr)` to include the new node's address. If a
         member already has that address, the ticket is for that member's id. You can list several peers, as in
         `request_id(raft_addr, one, other)`, and any of them may reply. Peers that are not up yet are retried until
-        the deadline.
+        the deadline, which is 5 seconds by default.
+
+        If the cluster is still unavailable then, the ticket `is_provisional`. With either kind of ticket, `build`
+        resumes the member that `log_dir` holds for the node's address, so the same program restarts a node. Take the
+        node's id from `raft.node_id`. For a new node with a provisional ticket, `build` raises the cluster's error.
+        With `timeout=None`, this call waits for the cluster, even if the cluster is waiting for this node.
 
         If the cluster uses TLS, pass the new node's certificates as `tls`.
         """
-        from .join import request_id
+        from .._client.client import RaftServiceClient
 
         refuse_inside_store("request_id()")
-        named = [addr for addr in (raft_addr, peer_addr) if addr is not None]
-        return await request_id([*addrs, *named], timeout, tls)
+        own_addr, peers = split_addresses(addrs, raft_addr, peer_addr)
+        async with RaftServiceClient.connect(*peers, tls=tls) as client:
+            return await request_id(client, own_addr, timeout)
 
     async def join(
         self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None = None, *, timeout: Timeout = DEFAULT
@@ -799,7 +823,7 @@ class Raft(Generic[S]):
         refuse_inside_store("join()")
         prepared = self._join_ticket
         self._join_ticket = None
-        own_ticket = ticket_for_node(self._node_id, prepared if ticket is None else ticket)
+        own_ticket = ticket_for_node(self._node_id, prepared if ticket is None else ticket, self._is_own_ticket)
 
         if self._run_to_the_end:
             # The application called `run()` earlier and awaits it later, so startup may still be in progress.
@@ -812,7 +836,13 @@ class Raft(Generic[S]):
         node, left = await self._caller.opened(timeout, self._change_timeout)
         # Leave the default to the engine, which keeps waiting while a leader serves this node.
         left = DEFAULT if timeout is DEFAULT else left
+        own_ticket = completed_ticket(own_ticket, node.status())
         await node.request(NativeNode.join, left, self._change_timeout, own_ticket.to_json())
+
+    def _is_own_ticket(self, ticket: ClusterJoinTicket) -> bool:
+        if ticket.reserved_id in (self._node_id, self._given_id):
+            return True
+        return ticket.is_provisional and ticket.raft_addr in ("", self._raft_addr)
 
     async def leave(self, *, timeout: Timeout = DEFAULT) -> None:
         """Permanently removes this node from its cluster. Its id cannot be reused.

@@ -14,6 +14,7 @@ from .._ffi.timeouts import DEFAULT, Timeout
 from .._legacy.aliases import also
 from .._model.config import Config
 from .._model.peers import Peers
+from .._model.ticket import contacts_of
 from .._model.tls import TlsConfig
 from .._node import raft as _node
 from .._util.lazy_call import Call
@@ -53,7 +54,7 @@ class Raft(_node.Raft[S]):
         super().__init__(node_id, raft_addr, store, config, peers)
         members: Mapping[int, str] = self._peers or {}
         ticket = ticket_for(node_id, raft_addr)
-        reached = members.get(node_id) or (ticket.raft_addr if ticket is not None else "")
+        reached = members.get(self.node_id) or (ticket.raft_addr if ticket is not None else "")
         if reached and reached != raft_addr and raft_addr not in members.values():
             self._raft_addr = str(reached)
             self._caller.config = copy.copy(self.config)
@@ -79,9 +80,9 @@ class Raft(_node.Raft[S]):
     def _without_initial_members(self) -> Peers:
         """Returns the peers of a node without initial members: itself if it bootstraps a cluster, or else the members
         in its ticket, which it contacts until it has joined."""
-        ticket = ticket_for(self.node_id, self._raft_addr)
+        ticket = ticket_for(self._given_id, self._raft_addr)
         if ticket is not None:
-            return Peers({node_id: addr for node_id, addr in ticket.peers.items() if node_id != self.node_id})
+            return contacts_of(ticket, self.node_id, self._raft_addr)
         directory = os.path.join(self.config.log_dir, f"node-{self.node_id}")
         if self.node_id != 1 and not (os.path.exists(directory) or os.path.exists(os.path.expanduser(directory))):
             loggers_of(self._logger)["raft"].warning(

@@ -56,6 +56,19 @@ async def test_the_readme_of_the_seed_runs_as_written(tmp_path: Path, named: boo
             node.wait_for_line(f"set key{number}")
         for node in nodes:
             assert [node.get(f"key{number}") for number in range(3)] == ["value0", "value1", "value2"]
+
+        # The program also restarts its nodes: all of them in reverse order, or those that have joined.
+        wait_settled_at(addrs)
+        for node in nodes:
+            node.kill()
+        nodes = [running.enter_context(Node(tmp_path, "join", addr, addrs[0], first)) for addr in reversed(addrs[1:])]
+        if not named:
+            nodes.append(running.enter_context(Node(tmp_path, "bootstrap", addrs[0], "", first)))
+        assert [node.wait_for_line("joined") for node in nodes[:2]] == ["joined 3", "joined 2"]
+        assert [node.get("key2") for node in nodes] == ["value2"] * len(nodes)
+        async with RaftServiceClient.connect(addrs[1]) as client:
+            assert sorted((await client.status(timeout=TIMEOUT)).voters) == [1, 2, 3]
+
         for node in nodes:
             node.send_line("close")
             node.wait_for_line("ended")

@@ -5,11 +5,19 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from stores import KeyValue
+
 from raftify_ffi import (
     Raft,
 )
 
 SHORT = 0.5
+
+
+async def build_new_node(raft: Raft[Any]) -> None:
+    ticket = await Raft.request_id(raft.addr, timeout=SHORT)
+    Raft.build(ticket.reserved_id, "127.0.0.1:9", KeyValue(), raft.config)
+
 
 #: The calls that any node accepts.
 CALLS: list[tuple[str, Callable[[Raft[Any]], Awaitable[Any]]]] = [
@@ -21,5 +29,5 @@ CALLS: list[tuple[str, Callable[[Raft[Any]], Awaitable[Any]]]] = [
     ("members.remove", lambda raft: raft.members.remove(2, timeout=SHORT)),
     ("leave", lambda raft: raft.leave(timeout=SHORT)),
     ("wait_for", lambda raft: raft.wait_for(leader=True, timeout=SHORT)),
-    ("request_id", lambda raft: Raft.request_id(raft.addr, timeout=SHORT)),
+    ("request_id", build_new_node),
 ]

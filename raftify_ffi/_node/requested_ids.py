@@ -1,0 +1,135 @@
+"""Requests an id from a cluster, and resolves it to the member that already has a directory.
+
+`request_id` does not know the node's `log_dir`, and `build` receives only a number. So the process
+remembers the ids that it has requested. Any other id is explicit, and is used as it is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from .._calls.caller import caller_of
+from .._errors import ConnectionFailed, InvalidArgument, NoLeader, RaftError, RaftTimeout, Removed, TlsError, plain_copy
+from .._ffi.logs import raft_log
+from .._ffi.timeouts import Timeout
+from .._model.address import checked_address
+from .._model.config import Config
+from .._model.peers import Peers
+from .._model.status import Status
+from .._model.ticket import ClusterJoinTicket, is_provisional_id, provisional_id
+from .._util.cancel_scope import cancel_all
+from .member_directories import ids_at, member_to_resume, read_directories
+
+if TYPE_CHECKING:
+    from .._client.client import RaftServiceClient
+
+
+@dataclass(frozen=True)
+class IdRequest:
+    """The outcome of asking a cluster for an id."""
+
+    ticket: ClusterJoinTicket
+    #: Why the ticket is provisional.
+    failure: RaftError | None = None
+
+
+_REQUESTS: Final[dict[int, IdRequest]] = {}
+
+
+def split_addresses(positional: Sequence[str], *named: str | None) -> tuple[str, Sequence[str]]:
+    """Splits the arguments of `request_id` into the node's address, which may be empty, and its peers."""
+    addrs = [*positional, *(addr for addr in named if addr is not None)]
+    if not addrs:
+        raise InvalidArgument("request_id takes (peer_addr) or (raft_addr, peer_addr, …)")
+    if len(addrs) == 1:
+        return "", addrs
+    return checked_address(addrs[0], "raft_addr"), addrs[1:]
+
+
+async def ask_for_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout) -> IdRequest:
+    """Reserves an id. If the cluster is unavailable until the deadline, the ticket is provisional."""
+    cluster = ""
+
+    async def identify_cluster() -> None:
+        nonlocal cluster
+        with suppress(RaftError):  # the request for the id reports it
+            cluster = (await client.status(timeout=timeout)).cluster or ""
+
+    # A peer can name its cluster even without a leader.
+    identifying = asyncio.ensure_future(identify_cluster())
+    try:
+        return IdRequest(await client.reserve_id(raft_addr, timeout=timeout))
+    except TlsError:
+        raise
+    except (RaftTimeout, ConnectionFailed, Removed) as error:
+        peer_addr = caller_of(client).addrs[0]
+        ticket = ClusterJoinTicket(provisional_id(), raft_addr, peer_addr, incarnation=cluster)
+        return IdRequest(ticket, plain_copy(error))
+    finally:
+        await cancel_all([identifying])
+
+
+async def request_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout) -> ClusterJoinTicket:
+    """Returns a ticket whose id `resolve_id` recognises."""
+    request = await ask_for_id(client, raft_addr, timeout)
+    _REQUESTS[request.ticket.reserved_id] = request
+    return request.ticket
+
+
+def resolve_id(given_id: int, raft_addr: str, config: Config, peers: Peers | None) -> int:
+    """Returns the id of a node that is built with `given_id`, which is never a provisional one."""
+    request = _REQUESTS.get(given_id)
+    if request is None:
+        if not is_provisional_id(given_id):
+            return given_id
+        request = IdRequest(ClusterJoinTicket(given_id, raft_addr, raft_addr))  # from another process
+    ticket = request.ticket
+
+    # In raftify-py, the ticket or the peers can name another address than the node listens on.
+    addrs = {raft_addr, ticket.raft_addr or raft_addr}
+    if peers is not None and given_id in peers:
+        addrs.add(str(peers[given_id]))
+
+    listed_ids = ids_at(addrs, ticket.peers)
+    if not listed_ids and not ticket.is_provisional:
+        return given_id
+
+    directories = read_directories(config, lowest_id=min(listed_ids, default=1))
+    member = member_to_resume(directories, addrs, ticket)
+    if member is not None:
+        raft_log.info("resuming node %d from %s", member.node_id, member.path)
+        return member.node_id
+    if ticket.is_provisional:
+        raise _no_id_error(request.failure, raft_addr, config)
+    return given_id
+
+
+def _no_id_error(failure: RaftError | None, raft_addr: str, config: Config) -> RaftError:
+    """Returns the error for a new node that the cluster could not give an id."""
+    error = plain_copy(failure or NoLeader("the cluster was unavailable", retryable=True))
+    error.args = (
+        f"the node at {raft_addr} got no id from its cluster, and log_dir "
+        f"{os.fsdecode(config.log_dir)!r} has no member to resume at that address. Start the cluster "
+        f"and try again, or correct the addresses or log_dir. The request for an id failed: {error}",
+    )
+    return error
+
+
+def completed_ticket(ticket: ClusterJoinTicket, status: Status) -> ClusterJoinTicket:
+    """Returns the ticket for the engine. The node's own status supplies what a provisional one lacks."""
+    if not ticket.is_provisional:
+        return ticket
+    if not status.cluster:
+        raise NoLeader(
+            f"node {status.node_id} cannot join, because the cluster at {ticket.leader_addr} was "
+            "unavailable when the ticket was requested; start the cluster, and call request_id again",
+            retryable=True,
+        )
+
+    peers = Peers({node_id: peer.addr for node_id, peer in status.peers.items() if peer.addr})
+    return ClusterJoinTicket(status.node_id, status.addr, ticket.leader_addr, peers, incarnation=status.cluster)
