@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 import time
 from collections.abc import Callable
@@ -22,6 +23,10 @@ _RELOADERS: Final = (
     ("Flask", "WERKZEUG_RUN_MAIN", "--no-reload or use_reloader=False"),
     ("Django", "RUN_MAIN", "--noreload"),
 )
+
+
+class WorkerDismissed(DirectoryInUse):
+    """gunicorn has told this worker to exit while its node waited for the directory."""
 
 
 class DirectoryConflict:
@@ -53,6 +58,10 @@ class DirectoryConflict:
         while not self._is_closed():
             self._warn(error)
             await asyncio.sleep(_POLL_INTERVAL_S)
+            if _is_worker_dismissed():
+                # Its code may be outdated by the time that the directory is free.
+                self._log.warning("not starting, because gunicorn has told this worker to exit")
+                raise WorkerDismissed(str(error), path=error.path)
             if self._is_held_here(directory) or not _is_locked(directory):
                 return
 
@@ -65,6 +74,12 @@ class DirectoryConflict:
 def _runs_in_gunicorn() -> bool:
     """Programs that a worker starts inherit the variable, but not the module."""
     return os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn/") and "gunicorn.arbiter" in sys.modules
+
+
+def _is_worker_dismissed() -> bool:
+    """SIGTERM only sets a flag of gunicorn's worker or uvicorn's server, which they ignore while the application starts."""
+    server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    return getattr(server, "alive", None) is False or getattr(server, "should_exit", None) is True
 
 
 def _reloader_advice() -> str:

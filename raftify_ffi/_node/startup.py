@@ -23,7 +23,7 @@ from .._model.config import Config
 from .._model.paths import expand_path, resolved
 from .._util.cancel_scope import shielded, within_seconds
 from .._util.monkey_patching import uses_gevent
-from .directory_conflict import DirectoryConflict
+from .directory_conflict import DirectoryConflict, WorkerDismissed
 from .running import RunningNode
 from .shutdown import Shutdown
 from .store_host import StoreHost
@@ -74,6 +74,8 @@ class Startup:
             raise  # the event loop is gone, so nothing can be awaited
         except BaseException as error:
             await self._abort()
+            if isinstance(error, WorkerDismissed):
+                raise SystemExit(0) from None  # gunicorn would take an error for a failed boot, and shut down
             is_from_node = error is self._failure or isinstance(error, RaftError)
             if isinstance(error, asyncio.TimeoutError) and not is_from_node:
                 raise RaftTimeout(f"{self._node.name} did not start within {limit:g} s; it was closed") from None

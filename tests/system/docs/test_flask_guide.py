@@ -85,6 +85,21 @@ def test_the_new_worker_of_gunicorn_waits_for_the_old_one(workspace):
     assert list(workspace.directory.glob("flags-data/node-1/snapshots/*.snapshot"))
 
 
+def test_the_leader_thread_ends_quietly_when_the_node_is_closed(workspace):
+    program = """
+from web import *
+
+with Raft.build_blocking(1, PEERS[1], Flags(), config=CONFIG) as raft:
+    thread = threading.Thread(target=lead, args=[raft])
+    thread.start()
+    raft.wait_for(ready=True, timeout=None)
+thread.join()
+"""
+    (workspace.directory / "stop.py").write_text(program)
+    done = workspace.run("env NODE_ID=1 python stop.py")
+    assert done.returncode == 0 and "Traceback" not in done.stderr
+
+
 def test_the_debug_server_restarts_its_node_after_an_edit(workspace):
     with during_slow_request(workspace, DEBUG_SERVER) as (server, _):
         (workspace.directory / "web.py").touch()

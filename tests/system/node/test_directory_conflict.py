@@ -1,5 +1,7 @@
 """Which nodes wait for their directory in a gunicorn worker."""
 
+import os
+import signal
 import sys
 from contextlib import contextmanager
 
@@ -48,6 +50,22 @@ def test_an_sql_node_waits_for_its_file(tmp_path):
             server.wait_for_line("waiting for gunicorn's old worker")
             old.close()
             server.wait_for_line("node started")
+
+
+def test_a_worker_that_is_dismissed_while_it_waits_exits_and_leaves_the_server_running(tmp_path):
+    (addr,) = free_addrs(1)
+    with (
+        Raft.build_blocking(1, addr, KeyValue(), quick_config(tmp_path)) as old,
+        gunicorn(tmp_path, addr, "KeyValue()") as server,
+    ):
+        worker = int(server.wait_for_line("Booting worker with pid").split()[-1])
+        server.wait_for_line("waiting for gunicorn's old worker")
+        os.kill(worker, signal.SIGTERM)
+
+        server.wait_for_line("Booting worker with pid")
+        old.close()
+        server.wait_for_line("node started")
+        assert "node failed" not in server.text()
 
 
 def test_a_store_that_has_read_its_own_files_does_not_wait(tmp_path):
