@@ -56,6 +56,7 @@ from .requested_ids import completed_ticket, request_id, resolve_id, split_addre
 from .running import RunningNode
 from .set_version import set_version
 from .voter_replacement import replace_lost_voters
+from .wait_reason import awaited
 
 if TYPE_CHECKING:
     from .blocking import BlockingRaft
@@ -650,9 +651,14 @@ class Raft(Generic[S]):
         If that is not the case within `timeout` seconds, it is 503 and the body gives the reason.
         """
         try:
-            await self.wait_for(ready=True, leader=True, timeout=timeout)
+            status = self.status
+            if status.role is not Role.REMOVED:
+                status = await self.wait_for(ready=True, leader=True, timeout=timeout)
         except RaftError as error:
             return 503, str(error)
+
+        if status.role is Role.REMOVED:  # it may still remember its last leader
+            return 503, awaited(status, {})
         return 200, "ok"
 
     def events(self, *, timeout: Duration | None = None) -> EventStream:

@@ -336,5 +336,5 @@ class Shutdown:
         """Notifies everything that is waiting for events, shutdown or startup. The home loop may be closed."""
         node = self._node
         node.events.end_from_anywhere()
-        node.ended.set(None)
+        node.ended.set(node.stop_error or node.store_failure())
         node.started.set(node.closed_during_startup())

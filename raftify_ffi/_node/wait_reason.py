@@ -14,6 +14,8 @@ def awaited(status: Status, nodes: Mapping[int, str]) -> str:
     name = f"node {status.node_id}"
     if status.error:
         return status.error if status.error.startswith(name) else f"{name}: {status.error}"
+    if status.role is Role.REMOVED:
+        return f"{name} was removed from its cluster; stop it, or join again with a new id and an empty directory"
     if not status.voters and status.leader_id is not None:
         # A leader only contacts members, so this node is one.
         return (

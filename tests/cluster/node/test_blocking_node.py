@@ -209,7 +209,10 @@ def test_it_joins_a_cluster_and_leaves_it(tmp_path):
                 pass
             second.join(ticket)
             assert (second.node_id, second.call(Total.get)) == (2, 5)
+            assert second.readyz(timeout=TIMEOUT) == (200, "ok")
             second.leave()
+            status, text = second.readyz()
+            assert status == 503 and "removed from" in text
         assert first.call(Total.add, 1) == 6
 
 
