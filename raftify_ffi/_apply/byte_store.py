@@ -103,6 +103,9 @@ class ByteStore(Store, Digests, Quota):
     def frees_space(self, command: bytes) -> Any:
         return self._frees_space(command)
 
+    def release_state(self) -> None:
+        vars(self).clear()  # nearly every attribute is a bound method of the application's object
+
 
 def _unusable(store: object, problem: str) -> InvalidConfig:
     """Returns the error for a store. `problem` directly follows the name of its class."""

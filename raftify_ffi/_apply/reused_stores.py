@@ -41,7 +41,7 @@ class _Use(NamedTuple):
 #: By the id of the object, which need not be hashable.
 _uses: Final[dict[int, _Use]] = {}
 #: The latest stores whose objects do not support weak references. They are kept alive, so that their ids stay unique.
-_kept: Final[deque[ByteStore]] = deque(maxlen=16)
+_kept: Final[deque[tuple[ByteStore, object]]] = deque(maxlen=16)
 
 
 async def reset_if_reused(store: ByteStore, directory: Path, ended: Latch[Any], log: NodeLog) -> None:
@@ -56,7 +56,7 @@ async def reset_if_reused(store: ByteStore, directory: Path, ended: Latch[Any], 
         try:
             weakref.finalize(store.original, _uses.pop, key, None)
         except TypeError:
-            _kept.append(store)
+            _kept.append((store, store.original))
             weakref.finalize(store, _uses.pop, key, None)
     if directory not in use.initial:
         state = None if _has_snapshot(directory) else await _state_of(store)

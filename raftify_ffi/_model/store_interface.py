@@ -252,3 +252,7 @@ class Store(ABC):
     async def close(self) -> None:
         """Called when the node has stopped, or failed to start."""
         return None
+
+    def release_state(self) -> None:
+        """Drops its references to the application's state, without changing that. The store is never used again."""
+        return None

@@ -78,6 +78,13 @@ class NodeCaller(Caller):
         #: Whether `close` has been called.
         self.is_closed = False
 
+    def __del__(self) -> None:
+        # The parts of a node refer to each other, so only a full garbage collection frees them. The state
+        # can be large, and no call can reach it any more.
+        node = self.running
+        if node is not None and node.closed_store is not None:
+            node.closed_store.release_state()
+
     def state(self) -> Any:
         """Returns the store, which becomes a different object when a new version is activated."""
         return self._store if self.machine is None else self.machine.state
@@ -305,7 +312,7 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
     try:
         await asyncio.wait([begun, ended, rejected, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
         if serves.done() and isinstance(error := serves.exception(), FormatTooNew):
-            raise error
+            raise plain_copy(error)
         left = remaining(limit, since)
         await asyncio.wait([begun, ended, rejected], timeout=left, return_when=asyncio.FIRST_COMPLETED)
         if ended.done():

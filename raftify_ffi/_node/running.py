@@ -24,6 +24,7 @@ from .._ffi.node import NativeNode, NodeRequest
 from .._ffi.timeouts import Timeout, milliseconds, remaining, seconds
 from .._model.events import Event, EventHub, EventStream, RoleChanged
 from .._model.status import Role, Status
+from .._model.store_interface import Store
 from .._model.task_reports import TaskReports
 from .._telemetry.histograms import Durations, Measures
 from .._telemetry.metrics import Disk, metrics_of
@@ -76,6 +77,8 @@ class RunningNode:
         #: Set when a command is applied or an event occurs.
         self.progress = asyncio.Event()
         self._final_status: Status | None = None
+        #: The store, once the node has stopped using it.
+        self.closed_store: Store | None = None
 
     @property
     def name(self) -> str:

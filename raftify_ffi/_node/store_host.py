@@ -263,6 +263,7 @@ class StoreHost:
         for task in self._background:
             task.cancel()
         await self.store.close()
+        self._node.closed_store = self.store
 
 
 async def _activated_hash(native: NativeNode, index: int) -> str:

@@ -216,6 +216,14 @@ class Machine(Store, Digests, Quota, ShareOwner):
             ShareStatus("memory", "histories", work.plan.histories, self.size.accounts.history_bytes()),
         ]
 
+    def release_state(self) -> None:
+        self._digests.abandon_pass()
+        self.limits.eviction.forget_sweeps()
+        self.size.abandon_walk()
+        # Each of these refers to the state, and is kept alive by a reference cycle.
+        for holder in (self.size.accounts, self.size, self.limits, self):
+            vars(holder).clear()
+
     def state_size(self) -> int:
         return self.size.estimate()
 

@@ -85,8 +85,7 @@ class StateSize:
         self._measured_index, self._usual_length = 0, 0.0
         #: What a new item has cost between the last two walks, or 0 if too few were added.
         self._item_bytes = 0.0
-        if self._walk is not None:
-            self._walk.steps.close()  # its reference cycle would keep the replaced state in memory
+        self.abandon_walk()
         #: The same figures for the running walk.
         self._walk = None
         #: Whether it is in the middle of copying a container. Await `finish_copy` before the next commands.
@@ -103,6 +102,11 @@ class StateSize:
         #: The ledger's total at the end of the last walk.
         self._counted_then = self._counted
         self._set_pace()
+
+    def abandon_walk(self) -> None:
+        """Ends the running walk, whose reference cycle would keep the state in memory."""
+        if self._walk is not None:
+            self._walk.steps.close()
 
     @property
     def is_current(self) -> bool:

@@ -1,0 +1,74 @@
+"""A node that was closed and dropped frees its state without a garbage collection."""
+
+import gc
+import weakref
+
+import pytest
+from harness import quick_config
+from polling import eventually, until
+from stores import KeyValue
+
+from raftify_ffi import Raft, Replicated, Table, command, query
+
+
+class Notes(Replicated):
+    tags: set[str]
+    texts: Table[str, str]
+
+    def __init__(self) -> None:
+        self.tags = set()
+        self.texts = Table()
+
+    @command
+    def add(self, text: str) -> None:
+        self.tags.add(text)
+        self.texts[text] = text
+
+    @query
+    def count(self) -> int:
+        return len(self.texts)
+
+
+@pytest.fixture(autouse=True)
+def _without_collector():
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def write(cluster, kind):
+    return cluster.call(Notes.add, "a") if kind is Notes else cluster.propose(b"a=1")
+
+
+def references_to(store):
+    return [weakref.ref(one) for one in ([store, store.tags] if isinstance(store, Notes) else [store])]
+
+
+@pytest.mark.parametrize("kind", [Notes, KeyValue])
+def test_a_blocking_node_frees_its_state(tmp_path, kind):
+    with Raft.build_blocking(1, "127.0.0.1:0", kind(), quick_config(tmp_path)) as raft:
+        write(raft, kind)
+        raft.snapshot()
+        references = raft.read(references_to)
+
+    del raft
+    eventually("the state is freed", lambda: all(reference() is None for reference in references))
+
+
+@pytest.mark.parametrize("kind", [Notes, KeyValue])
+async def test_an_async_node_keeps_its_state_until_it_is_dropped(tmp_path, kind):
+    async with Raft.build(1, "127.0.0.1:0", kind(), quick_config(tmp_path)) as raft:
+        await write(raft, kind)
+    references = references_to(raft.store)
+
+    del raft
+    await until(lambda: all(reference() is None for reference in references))
+
+
+def test_a_state_that_the_application_keeps_is_unchanged(tmp_path):
+    notes = Notes()
+    with Raft.build_blocking(1, "127.0.0.1:0", notes, quick_config(tmp_path)) as raft:
+        write(raft, Notes)
+
+    del raft
+    assert (notes.tags, dict(notes.texts)) == ({"a"}, {"a": "a"})
