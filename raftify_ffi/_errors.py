@@ -538,7 +538,7 @@ def error_from_json(source: str | bytes | Mapping[str, Any]) -> RaftError:
     )
 
 
-def plain_copy(error: RaftError) -> RaftError:
+def plain_copy(error: E) -> E:
     """Returns a copy of the error for another caller, because one exception object must not be
     raised in two tasks at once."""
     copy = _unpickle(type(error), error.message, error.__dict__)

@@ -138,6 +138,8 @@ class Bridge:
                 with suppress(RaftError):  # the node or client has stopped, which also ends the request
                     withdraw([token])
             raise
+        finally:
+            del future  # it holds the error, whose traceback holds this frame
 
     def check(self) -> None:
         """Raises if the bridge is unusable: in a forked child, or after its event loop was closed.

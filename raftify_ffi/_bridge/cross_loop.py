@@ -11,6 +11,7 @@ Otherwise the call keeps waiting for the library's reply.
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Generic, TypeVar
 
@@ -51,6 +52,10 @@ def gone(committed: bool | None) -> Closed:
     )
 
 
+def _is_pending(future: asyncio.Future[Any] | None) -> bool:
+    return future is not None and not future.done()
+
+
 class OtherLoop:
     """Monitors the calls of one event loop to nodes on another. Everything but `_sign` runs on the calling loop."""
 
@@ -64,8 +69,8 @@ class OtherLoop:
         #: Whether monitoring has stopped. Later calls need a new instance.
         self.over = False
         #: For each call: its deadline, its timeout in seconds, the `committed` value to report if it times out here,
-        #: and its future.
-        self._calls: list[tuple[float, float, bool | None, asyncio.Future[Any]]] = []
+        #: and its future. That reference is weak, because a finished future holds its result or its error.
+        self._calls: list[tuple[float, float, bool | None, weakref.ref[asyncio.Future[Any]]]] = []
         #: When the outstanding ping was sent to the home loop, or None.
         self._asked: float | None = None
         self._looked = loop.time()
@@ -77,7 +82,7 @@ class OtherLoop:
         if seconds is None:
             return
         ends = self.loop.time() + seconds
-        self._calls.append((ends, seconds, committed, call))
+        self._calls.append((ends, seconds, committed, weakref.ref(call)))
         if ends < self._next_look:
             self._look_at(ends)
 
@@ -98,14 +103,15 @@ class OtherLoop:
             self.over = True
             return
         self._looked = now = self.loop.time()
-        self._calls = calls = [call for call in self._calls if not call[3].done()]
+        self._calls = calls = [call for call in self._calls if _is_pending(call[3]())]
         overdue = [call for call in calls if call[0] <= now]
         if overdue and self._asked is None:
             self._asked = now
             tell(self._home, self._sign)
         elif overdue and self._asked is not None and now - self._asked >= _PING_TIMEOUT_S:
-            for _, seconds, committed, call in overdue:
-                call.set_exception(stands_still(self._home, seconds, committed))
+            for _, seconds, committed, reference in overdue:
+                if (future := reference()) is not None:
+                    future.set_exception(stands_still(self._home, seconds, committed))
         ends = min((call[0] for call in calls if call[0] > now), default=now + _POLL_INTERVAL_S)
         self._look_at(min(ends, now + (_PING_TIMEOUT_S if overdue else _POLL_INTERVAL_S)))
 
@@ -209,6 +215,7 @@ class OtherLoops:
         finally:
             self._calls.discard(call)
             call.give_up(self._home)
+            del call  # it holds the error, whose traceback holds this frame
 
     def are_waiting(self) -> bool:
         """Returns whether any call is still waiting for work submitted to the home loop."""

@@ -224,6 +224,9 @@ class Outbox:
         """Reports the rejection to the caller in the next loop iteration."""
         if self._measures is not None:
             self._measures.failed(error)
+        if isinstance(error, Exception):
+            # Its frames hold the future that will hold it, and the commands of other callers.
+            error.__traceback__ = error.__context__ = None
         self._loop.call_soon(_fail, waiter, error)
 
     def _submit(self, tokens: range, commands: Sequence[bytes], timeout_ms: int, *, can_split: bool) -> bool:
@@ -359,10 +362,13 @@ def outbox_of(
 
 async def outcomes_of(batch: Batch, return_exceptions: bool) -> list[Any]:
     """Waits for the outcomes of a `propose_many`, and returns them or raises the first failure."""
-    outcomes = await batch.future
-    if batch.failed and not return_exceptions:
-        raise next(outcome for outcome in outcomes if isinstance(outcome, BaseException))
-    return outcomes
+    try:
+        await batch.future
+        if batch.failed and not return_exceptions:
+            raise next(outcome for outcome in batch.outcomes if isinstance(outcome, BaseException))
+        return batch.outcomes
+    finally:
+        del batch  # it holds the error, whose traceback holds this frame
 
 
 def _parts(items: Iterable[Item]) -> list[Part]:

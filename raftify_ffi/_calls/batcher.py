@@ -150,6 +150,8 @@ class Batcher(Generic[Q, A]):
             except asyncio.CancelledError:
                 self._on_caller_cancelled(batch)
                 raise
+            finally:
+                del future, batch  # they hold the error, whose traceback holds this frame
             if answer is not RETRY_ALONE:
                 return answer
 

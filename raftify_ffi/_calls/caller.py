@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol, TypeVar
 import msgspec
 
 from .._bridge.proposals import Outbox
-from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded, RaftTimeout, Refused
+from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from .._model.call_format import headroom_prefix
@@ -137,6 +137,7 @@ class Caller(ABC):
             check_cluster_kind(data, refusal)
             raise
         finally:
+            del future  # it holds the error, whose traceback holds this frame
             if not is_heartbeat:
                 LATEST.ended()
 
@@ -203,10 +204,10 @@ class Caller(ABC):
             except QuotaExceeded as error:
                 if not headroom or quota_error is not None:
                     raise
-                quota_error = error
+                quota_error = plain_copy(error)  # without the traceback, which holds this frame
             except Refused as refusal:
                 if quota_error is not None and refusal.code == "raftify.wrong_call":
-                    raise quota_error from None
+                    raise plain_copy(quota_error) from None
                 route = await self._route_after_refusal(route, refusal, self._left(timeout, begun), learned)
                 if route is None:
                     raise

@@ -69,7 +69,10 @@ class BlockingWatch(Iterator[T_co]):
             except IndexError:
                 pass
             else:
-                return request.result()
+                try:
+                    return request.result()
+                finally:
+                    del request  # it holds the error, whose traceback holds this frame
             self._run("watch()", partial(reader.wait, begun, limit))
         return _END
 

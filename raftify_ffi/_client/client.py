@@ -158,6 +158,8 @@ class RaftServiceClient:
         except asyncio.CancelledError:
             outbox.give_up(future)
             raise
+        finally:
+            del future  # it holds the error, whose traceback holds this frame
 
     @overload
     async def propose_many(
@@ -187,6 +189,8 @@ class RaftServiceClient:
         except asyncio.CancelledError:
             outbox.give_up(batch)
             raise
+        finally:
+            del batch  # it holds the error, whose traceback holds this frame
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
         """Passes `data` to the store's `query` method on one of the nodes, and returns the result.

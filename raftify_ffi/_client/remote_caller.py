@@ -14,7 +14,7 @@ from msgspec import msgpack
 
 from .._calls.caller import Caller
 from .._calls.routes import Route, Routes, call_prefix, guessed_route, root_route
-from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
+from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.timeouts import Timeout
 from .._model.tls import TlsConfig
 from .._model.watch import Plain
@@ -92,7 +92,7 @@ class RemoteCaller(Caller):
 
     def _route_after_invalid_arguments(self, route: Route, error: InvalidArgument, learned: set[str]) -> Route:
         if route.interface is None:
-            raise error
+            raise plain_copy(error)  # this frame must not hold the error that it raises
         newest = interface_of(owner_of(route.method))
         if route.interface is newest or "version" in learned:
             raise with_active_version(error, route.interface, newest.version) from None

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec import msgpack
 
-from .._errors import InvalidArgument
+from .._errors import InvalidArgument, plain_copy
 from .._util.numpy_numbers import encode_numpy
 from .description import query_at
 from .formats import NEWEST_FORMAT
@@ -148,5 +148,5 @@ def with_active_version(error: InvalidArgument, interface: Interface, newest: in
     arguments.
     """
     if interface.version == newest:
-        return error
+        return plain_copy(error)  # a frame that holds the error that it raises is a reference cycle
     return InvalidArgument(f"{error}; the active version of {interface.name} is {interface.version}, not {newest}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import sys
 from collections.abc import Awaitable, Collection
 from typing import Any, TypeVar
@@ -44,7 +45,10 @@ class CancelScope:
 
 
 class Interrupter:
-    """Makes the running `with` block, and every later one, raise an error."""
+    """Makes the running `with` block, and every later one, raise an error.
+
+    Each raises a copy. Otherwise this object would keep their frames in memory through the traceback.
+    """
 
     error: BaseException | None = None
     scope: CancelScope | None = None
@@ -57,13 +61,13 @@ class Interrupter:
 
     def __enter__(self) -> None:
         if self.error is not None:
-            raise self.error
+            raise copy.copy(self.error)
         self.scope = CancelScope()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         scope, self.scope = self.scope, None
         if kind and scope and scope.ends(kind) and self.error:
-            raise self.error from None
+            raise copy.copy(self.error) from None
 
 
 async def finishes(task: asyncio.Future[Any], limit: float | None = None) -> bool:
@@ -94,7 +98,10 @@ async def shielded(task: asyncio.Future[T]) -> T:
     """
     if not task.done():
         await asyncio.wait([task])
-    return task.result()
+    try:
+        return task.result()
+    finally:
+        del task  # it holds the error, whose traceback holds this frame
 
 
 async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
@@ -106,7 +113,10 @@ async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
     task = asyncio.ensure_future(work)
     if not await finishes(task, limit):
         raise asyncio.TimeoutError
-    return task.result()
+    try:
+        return task.result()
+    finally:
+        del task, work  # they hold the error, whose traceback holds this frame
 
 
 async def despite_cancellation(task: asyncio.Future[None]) -> None:

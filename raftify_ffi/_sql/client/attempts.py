@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import os
 import socket
 import time
@@ -287,7 +288,7 @@ class Attempt:
 
     async def _log(self, action: Action, command: bytes, limit: float | None) -> bytes:
         if self._interrupter.error is not None:
-            raise self._interrupter.error
+            raise copy.copy(self._interrupter.error)
         request = write_request(self._id, self._requests, action, command, None, self._token)
         try:
             reply = await self._caller.propose(request, limit, after_abandoned=False)

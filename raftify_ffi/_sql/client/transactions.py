@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 from ..._calls.caller import Caller, Cluster, caller_of
 from ..._client.blocking import BlockingClient, threads_of
 from ..._client.client import RaftServiceClient
-from ..._errors import InvalidArgument, RaftError, Refused
+from ..._errors import InvalidArgument, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, remaining
 from ..._model.background import spawn
 from ..commands import read_texts, write_command, write_statement
@@ -265,7 +265,7 @@ class SqlTransaction:
             if not task.done():
                 raise not_replayed(loss, "it could not take the write lock and finish before the deadline")
             if error := not_replayed(loss, "its task was cancelled") if task.cancelled() else task.result():
-                raise error
+                raise plain_copy(error)  # the task holds the original, and this frame holds the task
         except (Exception, asyncio.CancelledError):
             self._end()
             await self._roll_back()

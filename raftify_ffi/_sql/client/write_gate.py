@@ -75,9 +75,7 @@ class WriteGate:
                     self._admitted -= 1
                 self._admit()
             if isinstance(error, asyncio.TimeoutError):
-                locked = database_locked()
-                locked.retryable = True
-                raise locked from None
+                raise _still_locked() from None
             raise
         return remaining(limit, started)
 
@@ -97,3 +95,9 @@ class WriteGate:
             del self._queue[turn]
             self._admitted, self._is_locking = self._admitted + 1, is_locking
             turn.set(None)
+
+
+def _still_locked() -> Exception:
+    error = database_locked()
+    error.retryable = True
+    return error

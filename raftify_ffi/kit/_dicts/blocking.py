@@ -51,17 +51,18 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
         tries = 0
         while True:
             transaction = self._run("transaction()", begin)
-            failure: Exception | None = None
             try:
                 result = plain("transaction()", work(BlockingTransaction(self, transaction)))
-            except Exception as error:
-                failure = error
-            if self._ends(transaction, failure, tries):
-                return result
+            except Exception:
+                if self._ends(transaction, tries, has_failed=True):
+                    raise
+            else:
+                if self._ends(transaction, tries, has_failed=False):
+                    return result
             tries += 1
 
-    def _ends(self, transaction: Transaction[V], failure: Exception | None, tries: int) -> bool:
-        return self._run("transaction()", lambda _: transaction._ends(failure, tries))
+    def _ends(self, transaction: Transaction[V], tries: int, *, has_failed: bool) -> bool:
+        return self._run("transaction()", lambda _: transaction._ends(tries, has_failed=has_failed))
 
     @overload
     def watch(self, *, prefix: str = "") -> BlockingWatch[dict[str, V]]: ...

@@ -287,13 +287,14 @@ class Dict(Generic[V]):
         tries = 0
         while True:
             transaction = Transaction(self)
-            failure: Exception | None = None
             try:
                 result = await result_of(work(transaction))
-            except Exception as error:
-                failure = error
-            if await transaction._ends(failure, tries):
-                return result
+            except Exception:
+                if await transaction._ends(tries, has_failed=True):
+                    raise
+            else:
+                if await transaction._ends(tries, has_failed=False):
+                    return result
             tries += 1
 
     @overload
@@ -369,11 +370,11 @@ class Transaction(Generic[V]):
         """Deletes a key when the transaction commits."""
         self._values[key] = None
 
-    async def _ends(self, failure: Exception | None, tries: int) -> bool:
+    async def _ends(self, tries: int, *, has_failed: bool) -> bool:
         """Commits the transaction. Returns False if it must be retried because another client changed a key that it
-        read. Otherwise raises `failure`, if any. A conflict takes precedence, since the work may have failed on an
+        read. If the work has failed, this only checks for such a conflict, since the cause may be an
         inconsistent view of the keys."""
-        if failure is not None:
+        if has_failed:
             self._values, self._ttls = {}, {}
         if self._versions or self._values:
             try:
@@ -383,8 +384,6 @@ class Transaction(Generic[V]):
                     raise
                 await asyncio.sleep(random.random() * _BACKOFF_STEP_S * tries)
                 return False
-        if failure is not None:
-            raise failure
         return True
 
 
