@@ -51,11 +51,12 @@ from .._model.store_requests import (
 from .._model.task_reports import TaskReports
 from .._telemetry.histograms import Histogram
 from .._telemetry.tracing import ApplySpans
+from .decimal_context import DecimalContext
 from .digests import Digester
 from .error_log import ErrorLog
 from .faults import WRONG_DATA, is_node_fault
+from .global_settings import SettingsTracker
 from .host_faults import host_fault_remedy
-from .interpreter_settings import InterpreterSettings
 from .preparer import Preparer
 from .replies import OUTCOME, Replies, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
@@ -102,7 +103,8 @@ class Applier:
         self._durations = durations or Histogram()
         #: Creates OpenTelemetry spans. None if the application does not use OpenTelemetry.
         self._spans = spans
-        self.settings = InterpreterSettings()
+        self.decimal_context = DecimalContext()
+        self._settings = SettingsTracker()
 
         # The requests, and the task that serves them.
         self._requests: deque[Request] = deque()
@@ -163,9 +165,10 @@ class Applier:
         """Serves requests until the applier is stopped. Raises only what must not be swallowed:
         `CancelledError`, `KeyboardInterrupt`, `SystemExit`."""
         enter_store()
-        self.settings.enter()
+        self.decimal_context.enter()
         try:
             self.report_state_size()
+            self._settings.start()
             while not self._stopping:
                 if self._requests:
                     if self.scheduler.reading and not isinstance(self._requests[0], SnapshotRequest):
@@ -219,10 +222,13 @@ class Applier:
                     self.failed(error)
                 raise
         else:
+            self._settings.resume()  # a restore takes the place of commands
             try:
                 is_restored = await self.snapshots.restore(request)
             except BaseException as error:
                 self._machine_failed(request.request, request.at, "restore", error)
+            finally:
+                self._settings.pause()
             if not is_restored:
                 raise MachineStopped
             self.report_state_size()
@@ -276,6 +282,7 @@ class Applier:
         run, proposer = self._run, self._waiters.pending.pop
         add, expected, end = outcomes.append, NO_TOKEN, NO_TOKEN
         entries, limit, turn_ends = scheduler.entries, TURN_ENTRIES, scheduler.began + TURN_SECONDS
+        self._settings.resume()
         try:
             for index, offset, size, wanted, token in ENTRY.iter_unpack(table):
                 try:
@@ -333,15 +340,18 @@ class Applier:
                 # to 0, or after this thread was blocked, in which case the time slice has expired.
                 if entries >= limit or monotonic() > turn_ends:
                     scheduler.busy, scheduler.entries, self.applied_index = False, entries, index
+                    self._settings.pause()
                     await scheduler.between()
                     if scheduler.reading:
                         await scheduler.unread()
                     if self._stopping:
                         return
+                    self._settings.resume()
                     entries, limit, turn_ends = scheduler.entries, TURN_ENTRIES, scheduler.began + TURN_SECONDS
             self.applied_index = index
         finally:
             scheduler.busy, scheduler.entries = False, entries
+            self._settings.pause()
             run.tell()
             # An exception raised here may be saved for its proposer, and its traceback keeps this frame alive. Release
             # the payloads.
@@ -363,6 +373,7 @@ class Applier:
         outcomes = b""
         if version:
             self.scheduler.busy = True
+            self._settings.resume()
             try:
                 await self._store.upgrade(version, index, format)
             except Exception as error:
@@ -376,6 +387,7 @@ class Applier:
                 self._machine_failed(request, index, "upgrade", error)
             finally:
                 self.scheduler.busy = False
+                self._settings.pause()
         self.applied_index = index
         self.report_state_size()
         self._replies.applied(request, outcomes)

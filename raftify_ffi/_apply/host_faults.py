@@ -1,13 +1,18 @@
 """Recognizes the exceptions that the host process causes in a store: by its threads, its exit, its signal handlers and
 its settings. Another node, or a replay, would apply the same command without them.
 
-Python gives most of them no type of their own, so this module has to compare messages. It does that only for exceptions
+That takes evidence from outside the command. A closed connection is none, because a command may have closed it on
+every node. In doubt, an exception is an outcome, and the nodes compare those (S17).
+
+Python gives most of these errors no type of their own, so this module compares messages. It does that only for exceptions
 that Python itself has raised. Otherwise a client could stop every node through `raise RuntimeError(argument)`.
 """
 
 from __future__ import annotations
 
+import asyncio
 import inspect
+import math
 import opcode
 import signal
 import sys
@@ -19,58 +24,77 @@ from types import FrameType
 from typing import Final
 
 from .._util.package_files import CODE_PREFIX
-from .interpreter_settings import SETTINGS_AT_START, InterpreterSettings
+from .global_settings import CURRENT_TRACKER
 
 _RAISE: Final = opcode.opmap["RAISE_VARARGS"]
 
 _CLOSE_FIRST: Final = "close the node before the program ends, and before you close anything that its store uses"
 _CREATE_ON_LOOP: Final = "create the store's asyncio objects on the node's event loop"
 _USE_MAIN_THREAD: Final = "move that call out of the store, which does not run on the main thread"
+_USE_LOOP_HANDLER: Final = (
+    "use loop.add_signal_handler instead of a signal handler that raises an exception inside the store"
+)
 
 #: The name of an exception's class, the start of its message, and the remedy.
 _THREAD_ERRORS: Final = (
-    ("RuntimeError", "cannot schedule new futures after", _CLOSE_FIRST),
-    ("RuntimeError", "can't create new thread at interpreter shutdown", _CLOSE_FIRST),
-    ("RuntimeError", "can't fork at interpreter shutdown", _CLOSE_FIRST),
-    ("RuntimeError", "can't register atexit after shutdown", _CLOSE_FIRST),
-    ("RuntimeError", "Executor shutdown has been called", _CLOSE_FIRST),
     ("RuntimeError", "Event loop is closed", _CREATE_ON_LOOP),
     ("RuntimeError", "can't start new thread", "raise the process's limit on threads or memory"),
-    ("PythonFinalizationError", "", _CLOSE_FIRST),
-    ("ValueError", "Pool not running", _CLOSE_FIRST),
     ("ValueError", "signal only works in main thread", _USE_MAIN_THREAD),
-    ("ProgrammingError", "Cannot operate on a closed database", _CLOSE_FIRST),
     ("ProgrammingError", "SQLite objects created in a thread", "pass check_same_thread=False to sqlite3.connect"),
 )
-_CLASS_NAMES: Final = {"RecursionError", *(class_name for class_name, _, _ in _THREAD_ERRORS)}
 _OTHER_LOOP_ENDINGS: Final = ("is bound to a different event loop", "attached to a different loop")
-_CLOSED_FILE_ENDINGS: Final = ("closed file", "closed file.", "closed shelf")
+
+#: Python raises these as a `RuntimeError` only while the interpreter or the event loop shuts down.
+_SHUTDOWN_MESSAGES: Final = (
+    "cannot schedule new futures after interpreter shutdown",
+    "can't create new thread at interpreter shutdown",
+    "can't fork at interpreter shutdown",
+    "can't register atexit after shutdown",
+    "Executor shutdown has been called",
+)
+_CLOSED_EXECUTOR_MESSAGE: Final = "cannot schedule new futures after shutdown"
+_CLOSED_RESOURCE_ENDINGS: Final = ("closed file", "closed shelf", "closed database", "Pool not running")
+
+#: The classes of all errors that are recognized here, apart from warnings and broken executors.
+_CLASS_NAMES: Final = {"ProgrammingError", "PythonFinalizationError", "RecursionError", "RuntimeError", "ValueError"}
+#: A command can request these itself, to limit its own duration.
+_TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF)
 
 
 def host_fault_remedy(error: BaseException) -> str | None:
     """Returns what the user must change if the host process has caused this exception, and otherwise None.
 
-    It also follows `raise … from None`: a store that rejects a command because of such an error does so on one node.
+    With `raise … from None`, a store rejects a command that would stop every node. That cannot hide what the host has
+    evidently done, because the store would then reject the command on this node only.
     """
     one: BaseException | None = error
     seen: set[int] = set()
+    is_suppressed = False
     while one is not None and id(one) not in seen:
-        if (remedy := _remedy(one)) and (one is error or not _is_handled_outside_store(one)):
+        remedy = _remedy(one, is_suppressed=is_suppressed)
+        if remedy and (one is error or not _is_handled_outside_store(one)):
             return remedy
+
         seen.add(id(one))
+        is_suppressed |= one.__suppress_context__ and one.__cause__ is None
         one = one.__cause__ or one.__context__
     return None
 
 
-def _remedy(error: BaseException) -> str | None:
-    if _is_from_signal_handler(error):
-        return "use loop.add_signal_handler instead of a signal handler that raises an exception inside the store"
+def _remedy(error: BaseException, *, is_suppressed: bool) -> str | None:
+    if (number := _signal_that_raised(error)) is not None:
+        return None if is_suppressed and number in _TIMER_SIGNALS else _USE_LOOP_HANDLER
     if isinstance(error, BrokenExecutor):
-        return "find out what ended the executor's workers"
+        return None if is_suppressed else "find out what ended the executor's workers"
+
     may_match = type(error).__name__ in _CLASS_NAMES or isinstance(error, Warning)
-    if may_match and _is_raised_by_python(error):
-        return _thread_remedy(error) or _setting_remedy(error)
-    return None
+    if not may_match or not _is_raised_by_python(error):
+        return None
+    if _is_caused_by_shutdown(error):
+        return _CLOSE_FIRST
+    if remedy := _setting_remedy(error):
+        return remedy
+    return None if is_suppressed else _thread_remedy(error)
 
 
 def _is_handled_outside_store(error: BaseException) -> bool:
@@ -104,31 +128,51 @@ def _thread_remedy(error: BaseException) -> str | None:
 
     if type(error) is RuntimeError and message.endswith(_OTHER_LOOP_ENDINGS):
         return _CREATE_ON_LOOP
-    # Exit handlers close files. At other times, the command may have closed the file itself, on every node.
-    if type(error) is ValueError and message.endswith(_CLOSED_FILE_ENDINGS) and not threading.main_thread().is_alive():
-        return _CLOSE_FIRST
     return None
 
 
+def _is_caused_by_shutdown(error: BaseException) -> bool:
+    message = _message_of(error)
+    if not isinstance(error, RuntimeError):
+        return message.rstrip(".").endswith(_CLOSED_RESOURCE_ENDINGS) and _is_interpreter_exiting()
+    if message == _CLOSED_EXECUTOR_MESSAGE:
+        # Python shuts all executors down as soon as the main thread ends.
+        return not threading.main_thread().is_alive() or _is_from_default_executor(error)
+    return type(error).__name__ == "PythonFinalizationError" or message.startswith(_SHUTDOWN_MESSAGES)
+
+
+def _is_interpreter_exiting() -> bool:
+    """Exit handlers run once only daemon threads are left. A program can outlive its main thread."""
+    return all(thread.daemon or not thread.is_alive() for thread in threading.enumerate())
+
+
+def _is_from_default_executor(error: BaseException) -> bool:
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    executor = getattr(asyncio._get_running_loop(), "_default_executor", None)
+    if executor is None:  # uvloop does not expose it
+        return any(frame.f_code is asyncio.to_thread.__code__ for frame in frames)
+    return frames[-1].f_locals.get("self") is executor
+
+
 def _setting_remedy(error: BaseException) -> str | None:
-    """Recognizes the error of a setting that has become stricter since the node started."""
-    if (before := SETTINGS_AT_START.get()) is None:
+    """Recognizes the error of a setting that the host has made stricter since the node started."""
+    if (tracker := CURRENT_TRACKER.get()) is None:
         return None
-    now = InterpreterSettings()
+    actual, expected = tracker.actual_and_expected()
     has_too_many_digits = isinstance(error, ValueError) and _message_of(error).startswith("Exceeds the limit (")
 
-    if isinstance(error, Warning) and now.may_raise(error) and not before.may_raise(error):
+    if isinstance(error, Warning) and actual.may_raise(error) and not expected.may_raise(error):
         change = "turning warnings into errors"
-    elif isinstance(error, RecursionError) and now.recursion_limit < before.recursion_limit:
+    elif isinstance(error, RecursionError) and actual.recursion_limit < expected.recursion_limit:
         change = "lowering the recursion limit"
-    elif has_too_many_digits and now.max_int_digits < before.max_int_digits:
+    elif has_too_many_digits and 0 < actual.max_int_digits < (expected.max_int_digits or math.inf):
         change = "lowering the limit on an integer's digits"
     else:
         return None
     return f"keep the program from {change} after the node has started"
 
 
-def _is_from_signal_handler(error: BaseException) -> bool:
+def _signal_that_raised(error: BaseException) -> int | None:
     """A handler runs between any two instructions of the main thread, so it appears as a call in the traceback.
 
     This runs for every rejected command, so it skips the library's own frames, and avoids generators.
@@ -136,26 +180,28 @@ def _is_from_signal_handler(error: BaseException) -> bool:
     caller = error.__traceback__
     while caller is not None and (callee := caller.tb_next) is not None:
         is_ours = callee.tb_frame.f_code.co_filename.startswith(CODE_PREFIX)
-        if not is_ours and _is_signal_handler(callee.tb_frame, caller.tb_frame):
-            return True
+        if not is_ours and (number := _signal_handled_by(callee.tb_frame, caller.tb_frame)) is not None:
+            return number
         caller = callee
-    return False
+    return None
 
 
-def _is_signal_handler(frame: FrameType, caller: FrameType) -> bool:
+def _signal_handled_by(frame: FrameType, caller: FrameType) -> int | None:
     """Recognizes a handler by its arguments, a number and the interrupted frame, because it may have uninstalled itself."""
     code = frame.f_code
     variables = frame.f_locals
     try:
         arguments = [variables[name] for name in code.co_varnames[: code.co_argcount]]
     except KeyError:  # as after `del number, frame`
-        handlers = map(signal.getsignal, signal.valid_signals())
-        return any(getattr(handler, "__code__", None) is code for handler in handlers)
+        for number in signal.valid_signals():
+            if getattr(signal.getsignal(number), "__code__", None) is code:
+                return number
+        return None
 
     if code.co_flags & inspect.CO_VARARGS:
         rest = variables.get(code.co_varnames[code.co_argcount + code.co_kwonlyargcount])
         arguments += rest if isinstance(rest, tuple) else ()
     for first, second in pairwise(arguments):
         if second is caller:
-            return isinstance(first, int)
-    return False
+            return first if isinstance(first, int) else None
+    return None

@@ -103,7 +103,8 @@ class Queries:
             answer = self._shared.get(data)
             if answer is None or answer.done():
                 answer = self._shared[data] = self._loop.create_future()
-                queries.append(Query(self._query, "", b"", data, answer))
+                context = self._applier.decimal_context.query_context()
+                queries.append(Query(self._query, "", b"", data, answer, context))
             self._running[token] = answer
 
         try:
@@ -119,7 +120,7 @@ class Queries:
     def _begin(self, token: int, data: bytes) -> None:
         """Starts a query on the event loop."""
         try:
-            answer = self._applier.settings.query_context().run(self._query, data)
+            answer = self._applier.decimal_context.query_context().run(self._query, data)
             if inspect.isawaitable(answer):
                 task = self._running[token] = self._loop.create_task(self._finish(token, answer))
                 task.add_done_callback(partial(self._task_ended, token, answer))
@@ -151,7 +152,7 @@ class Queries:
             answer.cancel()
 
     async def _finish(self, token: int, answer: Awaitable[Any]) -> None:
-        self._applier.settings.enter()
+        self._applier.decimal_context.enter()
         try:
             self._answered(token, await answer)
         except (Exception, SystemExit) as error:

@@ -38,6 +38,8 @@ class Query(Struct, eq=False):
     data: bytes
     #: Receives the outcome. Cancelling it drops or abandons the query.
     future: asyncio.Future[Any]
+    #: A copy of its caller's context variables. It runs in them on a thread and on the event loop alike.
+    context: Context
 
     #: The lock for encoding a result, if it runs on a thread.
     _turn: threading.Lock | None = None
@@ -57,12 +59,12 @@ class Query(Struct, eq=False):
     def name(self) -> str:
         return self.method or name_of_call(self.data)
 
-    def run(self, context: Context, turn: threading.Lock | None = None) -> None:
+    def run(self, turn: threading.Lock | None = None) -> None:
         """Runs the query. Called on the thread."""
         self._turn = turn
         self.begun = monotonic()
         try:
-            self.result = context.run(self.work, self.data, self._begin_encoding)
+            self.result = self.context.run(self.work, self.data, self._begin_encoding)
         except BaseException as error:
             if not self.is_given_up:  # the traceback would keep the discarded result in a reference cycle
                 self.error = error

@@ -30,7 +30,6 @@ from .._errors import Closed, Refused
 from .._ffi.logs import NodeLog
 from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
-from .interpreter_settings import InterpreterSettings
 from .query import Query
 
 #: The advice included in messages about slow queries.
@@ -58,10 +57,7 @@ _MAX_BATCH_QUERIES: Final = 256
 class _Thread:
     """A worker thread that runs batches of queries, one query at a time."""
 
-    def __init__(
-        self, settings: InterpreterSettings, turn: threading.Lock, ended: Callable[[_Thread, int], bool]
-    ) -> None:
-        self._settings = settings
+    def __init__(self, turn: threading.Lock, ended: Callable[[_Thread, int], bool]) -> None:
         self._turn = turn
         #: Called on the worker thread after a batch that the event loop stopped waiting for. Returns False if the loop
         #: is closed.
@@ -86,7 +82,7 @@ class _Thread:
                 return
             while True:
                 try:
-                    line.popleft().run(self._settings.query_context(), self._turn)
+                    line.popleft().run(self._turn)
                 except IndexError:
                     break
             self._done.release()
@@ -119,7 +115,6 @@ class QueryThreads:
         #: `Scheduler.postpone` of the store.
         self._postpone = postpone
         self._log = log
-        self._settings = InterpreterSettings()
         self._loop = asyncio.get_running_loop()
         #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
         self._quick: dict[tuple[str, bytes, bytes], float] = {}
@@ -176,7 +171,7 @@ class QueryThreads:
             return
         query.begun = time.monotonic()
         try:
-            query.result = self._settings.query_context().run(query.work, query.data, None)
+            query.result = query.context.run(query.work, query.data, None)
         except KeyboardInterrupt:
             raise
         except BaseException as error:
@@ -214,7 +209,7 @@ class QueryThreads:
                 self._hand_over(thread, self._take(_MAX_BATCH_QUERIES), _BLOCKING_WAIT_S)
         elif not self._threads:  # no thread could be started
             for query in self._take(_MAX_BATCH_QUERIES):
-                query.run(self._settings.query_context())
+                query.run()
                 self._settle(query)
         elif len(self._lost) == len(self._threads):
             text = (
@@ -237,7 +232,7 @@ class QueryThreads:
         if len(self._threads) == _MAX_THREADS:
             return None
         try:
-            thread = _Thread(self._settings, self._encoding, partial(tell, self._loop, self._ended))
+            thread = _Thread(self._encoding, partial(tell, self._loop, self._ended))
         except RuntimeError:  # the system is out of threads
             return None
         self._threads.append(thread)

@@ -41,13 +41,14 @@ class QueryBatches:
         if queries is None:
             passed: asyncio.Future[None] = loop.create_future()
             limit = span(timeout_ms, self.node.request_timeout)
-            # The other queries must not see the context variables of this caller.
+            # The batch may outlive this caller, so it must not keep the caller's context variables.
             passed.add_done_callback(partial(self._barrier_ended, barrier, limit), context=Context())
             barrier.futures.append(passed)
             queries = self._waiting[barrier] = []
 
         future: asyncio.Future[bytes | None] = loop.create_future()
-        queries.append(Query(work, method, path, data, future))
+        context = self._applier.decimal_context.query_context()
+        queries.append(Query(work, method, path, data, future, context))
         return future
 
     def _barrier_ended(self, barrier: Barrier, limit: float | None, passed: asyncio.Future[None]) -> None:

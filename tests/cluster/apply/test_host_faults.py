@@ -1,15 +1,17 @@
-"""What happens in one process never becomes a command's outcome."""
+"""A node blames its process for an error only on evidence from outside the command."""
 
 import asyncio
 import decimal
 import signal
 import sqlite3
 import sys
+import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from decimal import Decimal
 from functools import partial
+from multiprocessing.pool import ThreadPool
 
 import pytest
 from harness import free_addrs, one_node, quick_config
@@ -52,7 +54,15 @@ def imitate_python():
     raise RuntimeError("can't start new thread")
 
 
+def forbid_warnings():
+    warnings.simplefilter("error", UserWarning)
+
+
 ACTIONS = {
+    "forbid warnings": forbid_warnings,
+    "ignore other warnings": partial(warnings.simplefilter, "ignore", BytesWarning),
+    "limit recursion": partial(sys.setrecursionlimit, 400),
+    "limit digits": partial(sys.set_int_max_str_digits, 640),
     "warn": partial(warnings.warn, "old", UserWarning),
     "recurse": partial(recurse, 600),
     "recurse forever": partial(recurse, -1),
@@ -70,9 +80,10 @@ class Steps(Replicated):
     finished: int = 0
 
     @command
-    def run(self, action: str) -> None:
+    def run(self, actions: str) -> None:
         self.begun += 1
-        ACTIONS[action]()
+        for action in actions.split(", "):
+            ACTIONS[action]()
         self.finished += 1
 
     @query
@@ -156,8 +167,8 @@ def warnings_as_errors():
         yield
 
 
-def handling(handler):
-    return changed(partial(signal.getsignal, signal.SIGUSR2), partial(signal.signal, signal.SIGUSR2), handler)
+def handling(handler, number=signal.SIGUSR2):
+    return changed(partial(signal.getsignal, number), partial(signal.signal, number), handler)
 
 
 def raising_handler(number, frame):
@@ -184,6 +195,7 @@ few_digits = partial(changed, sys.get_int_max_str_digits, sys.set_int_max_str_di
     ("action", "change", "remedy"),
     [
         ("warn", warnings_as_errors, "warnings into errors"),
+        ("ignore other warnings, warn", warnings_as_errors, "warnings into errors"),
         ("recurse", low_recursion_limit, "lowering the recursion limit"),
         ("format", few_digits, "an integer's digits"),
         ("parse or refuse", few_digits, "an integer's digits"),
@@ -220,6 +232,7 @@ async def test_a_setting_from_before_the_start_rejects_a_command_and_its_replay(
     ("action", "change"),
     [
         ("raise a warning", warnings_as_errors),
+        ("forbid warnings, warn", warnings_as_errors),
         ("warn strictly", few_digits),
         ("recurse forever", high_recursion_limit),
         ("imitate Python", partial(handling, raising_handler)),
@@ -230,6 +243,60 @@ async def test_an_error_that_every_node_has_stays_an_outcome(tmp_path, action, c
         with change(), pytest.raises(ApplyError):
             await raft.call(Steps.run, action)
         assert await raft.call(Steps.counts) == (1, 0)
+
+
+@contextmanager
+def lenient_settings():
+    many_digits = changed(sys.get_int_max_str_digits, sys.set_int_max_str_digits, 0)
+    with warnings.catch_warnings(), high_recursion_limit(), many_digits:
+        warnings.simplefilter("ignore", UserWarning)
+        yield
+
+
+@pytest.mark.parametrize(
+    ("change", "action"), [("forbid warnings", "warn"), ("limit recursion", "recurse"), ("limit digits", "format")]
+)
+async def test_a_setting_that_a_command_changes_rejects_commands_and_their_replay(tmp_path, change, action):
+    """The second node shares the process, so it finds the setting changed already."""
+
+    def node(addr):
+        return one_node(tmp_path / addr, Steps(), addr=addr, shutdown_snapshot_timeout=0)
+
+    addrs = free_addrs(2)
+    for starts in (1, 2):
+        with lenient_settings():
+            async with node(addrs[0]) as first, node(addrs[1]) as second:
+                for raft in (first, second):
+                    with pytest.raises(ApplyError):
+                        await raft.call(Steps.run, f"{change}, {action}")
+                    with pytest.raises(ApplyError):
+                        await raft.call(Steps.run, action)
+                    assert await raft.call(Steps.counts) == (2 * starts, 0)
+
+
+async def test_a_setting_that_a_command_changes_on_a_thread_rejects_it(tmp_path):
+    async def warn():
+        await asyncio.to_thread(forbid_warnings)
+        ACTIONS["warn"]()
+
+    with lenient_settings():
+        async with one_node(tmp_path, Calling(warn)) as raft:
+            with pytest.raises(ApplyError, match="UserWarning"):
+                await raft.propose(b"x")
+
+
+async def test_a_setting_that_a_restore_changes_rejects_a_command(tmp_path):
+    (addr,) = free_addrs(1)
+    async with one_node(tmp_path, Calling(bytes), addr=addr) as raft:
+        await raft.propose(b"x")
+        await raft.snapshot()
+
+    store = Calling(ACTIONS["warn"])
+    store.restore = lambda snapshot: forbid_warnings()
+    with lenient_settings():
+        async with one_node(tmp_path, store, addr=addr) as raft:
+            with pytest.raises(ApplyError, match="UserWarning"):
+                await raft.propose(b"x")
 
 
 def test_a_signal_that_the_program_is_still_handling_is_no_fault(tmp_path):
@@ -263,16 +330,47 @@ def test_a_connection_of_another_thread_stops_the_node(tmp_path):
         assert_stops_blocking_node(tmp_path, db.commit, "check_same_thread=False")
 
 
-def test_a_closed_connection_stops_the_node(tmp_path):
-    db = sqlite3.connect(":memory:", check_same_thread=False)
+def use_closed_connection():
+    db = sqlite3.connect(":memory:")
     db.close()
-    assert_stops_blocking_node(tmp_path, db.commit, "close the node before")
+    db.commit()
 
 
-def test_an_executor_that_has_shut_down_stops_the_node(tmp_path):
+def use_closed_executor():
     executor = ThreadPoolExecutor()
     executor.shutdown()
-    assert_stops_blocking_node(tmp_path, partial(executor.submit, int), "close the node before")
+    asyncio.get_running_loop().run_in_executor(executor, int)
+
+
+def use_closed_pool():
+    pool = ThreadPool(1)
+    pool.close()
+    pool.join()
+    pool.apply(int)
+
+
+@pytest.mark.parametrize("function", [use_closed_connection, use_closed_executor, use_closed_pool])
+async def test_what_the_store_has_closed_rejects_a_command_and_its_replay(tmp_path, function):
+    (addr,) = free_addrs(1)
+    for _ in range(2):
+        async with one_node(tmp_path, Calling(function), addr=addr, shutdown_snapshot_timeout=0) as raft:
+            with pytest.raises(ApplyError, match=r"closed database|after shutdown|not running"):
+                await raft.propose(b"x")
+
+
+@pytest.mark.parametrize("closed_by", ["loop", "owner"])
+async def test_a_default_executor_that_has_shut_down_stops_the_node(tmp_path, closed_by):
+    loop = asyncio.get_running_loop()
+    executor = ThreadPoolExecutor()
+    loop.set_default_executor(executor)
+
+    async with one_node(tmp_path, Calling(refusing(partial(loop.run_in_executor, None, bytes)))) as raft:
+        if closed_by == "loop":
+            await loop.shutdown_default_executor()
+        else:
+            executor.shutdown()
+        with pytest.raises(MachineFailed, match="close the node before"):
+            await raft.propose(b"x")
 
 
 def test_a_future_of_another_event_loop_stops_the_node(tmp_path):
@@ -290,3 +388,76 @@ def test_a_durable_store_with_a_connection_of_another_thread_is_told_the_remedy(
         store.applied_index = lambda: db.execute("SELECT 0").fetchone()[0]
         with pytest.raises(InvalidConfig, match="check_same_thread=False"):
             Raft.build_blocking(1, "127.0.0.1:0", store, quick_config(tmp_path))
+
+
+# ---- the manual's cure for a command that stops every node
+
+
+def refusing(function):
+    def apply():
+        try:
+            return function()
+        except Exception:
+            raise Refused("not possible") from None
+
+    return apply
+
+
+def open_missing_file():
+    open("", "rb").close()
+
+
+def use_wrong_thread():
+    with closing(sqlite3.connect(":memory:")) as db, ThreadPoolExecutor() as executor:
+        executor.submit(db.commit).result()
+
+
+def wrap_wrong_thread():
+    try:
+        use_wrong_thread()
+    except sqlite3.Error as error:
+        raise LookupError("the database has failed") from error
+
+
+def use_closed_loop():
+    loop = asyncio.new_event_loop()
+    loop.close()
+    loop.call_soon(int)
+
+
+def run_out_of_threads():
+    with changed(threading.stack_size, threading.stack_size, 1 << 60):
+        threading.Thread().start()
+
+
+def lose_workers():
+    with ThreadPoolExecutor(initializer=sys.exit) as executor:
+        executor.submit(int).result()
+
+
+def exceed_own_time_limit():
+    with handling(raising_handler, signal.SIGVTALRM):
+        signal.raise_signal(signal.SIGVTALRM)
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        open_missing_file,
+        use_wrong_thread,
+        wrap_wrong_thread,
+        use_closed_loop,
+        run_out_of_threads,
+        lose_workers,
+        exceed_own_time_limit,
+    ],
+)
+async def test_a_release_that_refuses_the_command_starts_a_node_that_it_has_stopped(tmp_path, function):
+    (addr,) = free_addrs(1)
+    async with one_node(tmp_path, Calling(function), addr=addr) as raft:
+        with pytest.raises(MachineFailed):
+            await raft.propose(b"x")
+
+    async with one_node(tmp_path, Calling(refusing(function)), addr=addr) as raft:
+        with pytest.raises(Refused, match="not possible"):
+            await raft.propose(b"x")

@@ -69,10 +69,10 @@ client.within(60).call(Accounts.deposit, "ann")
 
 
 @pytest.mark.smoke
-@pytest.mark.parametrize("work", ["await asyncio.to_thread(int)", "journal.write('x')"])
+@pytest.mark.parametrize("work", ["await asyncio.to_thread(int)", "journal.write('x')", "db.commit()"])
 def test_a_command_that_fails_because_the_program_exits_is_not_rejected(tmp_path, work):
     program = f"""
-import atexit
+import atexit, sqlite3
 class Store(KeyValue):
     async def apply(self, command):
         {work}
@@ -81,11 +81,13 @@ def propose():
         raft.propose(b"a=1")
     except RaftError as error:
         print(type(error).__name__, error)
+db = sqlite3.connect(":memory:", check_same_thread=False)
 journal = open(tmp / "journal", "w")
 raft = Raft.build_blocking(1, "127.0.0.1:0", Store(), quick_config(tmp))
 raft.propose(b"a=0")
 atexit.register(propose)
 atexit.register(journal.close)
+atexit.register(db.close)
 """
     done = run_program(tmp_path, program)
     assert done.stdout.startswith("MachineFailed") and "close the node before" in done.stdout, done.stderr
@@ -110,3 +112,24 @@ time.sleep(0.3)  # like a slow exit handler that runs after the package's
 """
     done = run_program(tmp_path, START + threads)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_closed_connection_rejects_a_command_in_a_program_that_outlives_its_main_thread(tmp_path):
+    program = """
+import sqlite3, threading
+class Store(KeyValue):
+    def apply(self, command):
+        db = sqlite3.connect(":memory:")
+        db.close()
+        db.commit()
+def serve():
+    threading.main_thread().join()
+    try:
+        raft.propose(b"a=1")
+    except RaftError as error:
+        print(type(error).__name__, error)
+raft = Raft.build_blocking(1, "127.0.0.1:0", Store(), quick_config(tmp))
+threading.Thread(target=serve).start()
+"""
+    done = run_program(tmp_path, program)
+    assert done.stdout.startswith("ApplyError") and "closed database" in done.stdout, done.stderr

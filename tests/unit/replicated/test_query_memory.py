@@ -198,9 +198,9 @@ async def test_an_abandoned_query_frees_its_result() -> None:
         ended()
         del result
 
-    abandoned = Query(work, "", b"", b"", asyncio.Future())
+    abandoned = Query(work, "", b"", b"", asyncio.Future(), Context())
     assert abandoned.give_up()
-    abandoned.run(Context())
+    abandoned.run()
     assert (abandoned.has_ended, len(results)) == (True, 0)
 
 
@@ -220,7 +220,9 @@ async def test_queries_wait_without_a_thread_while_a_large_result_is_encoded() -
         assert finish.wait(60)
         return bytes(2 * MIB)
 
-    first, *others = queries = [Query(work, "", b"", b"%d" % number, asyncio.Future()) for number in range(8)]
+    first, *others = queries = [
+        Query(work, "", b"", b"%d" % number, asyncio.Future(), Context()) for number in range(8)
+    ]
     threads.run([first])
     await until(lambda: used)
     threads.run(others)
