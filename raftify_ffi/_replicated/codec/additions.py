@@ -20,6 +20,7 @@ from msgspec import inspect as seen
 from msgspec import msgpack
 
 from ..._util.canonical import ordered
+from .defaults import equals_default
 
 _encode: Final = msgpack.Encoder().encode
 _read_record: Final = msgpack.Decoder(dict[str, msgspec.Raw]).decode
@@ -136,8 +137,8 @@ class Addition(NamedTuple):
     def is_default(self, data: msgspec.Raw) -> bool:
         if bytes(data) == self.default.data:
             return True
-        return bool(self.default.data) and bool(
-            msgpack.decode(data, type=self.annotation) == msgpack.decode(self.default.data, type=self.annotation)
+        return bool(self.default.data) and equals_default(
+            msgpack.decode(data, type=self.annotation), msgpack.decode(self.default.data, type=self.annotation)
         )
 
 

@@ -13,6 +13,7 @@ from msgspec import inspect as seen
 
 from .additions import marked_fields
 from .annotations import bare, constraints, rebuilt
+from .defaults import is_constant_factory
 from .stored import construct
 
 Convert = Callable[[Any], Any]
@@ -22,8 +23,6 @@ _IS_LOOSER: Final = {
     **dict.fromkeys(("gt", "ge", "min_length"), operator.le),
     **dict.fromkeys(("lt", "le", "max_length"), operator.ge),
 }
-#: The default factories that certainly return the same value on every node.
-CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
 _CHOICES: Final = (seen.EnumType, seen.LiteralType)
 
 
@@ -176,7 +175,8 @@ def _of_record(old: Any, new: Any) -> Convert | None:
         elif loses_fields and field.name not in marked:
             return None
         needs_default = source is None or (is_from_dict and not source.required)
-        is_constant = field.name in marked or field.default_factory in (msgspec.NODEFAULT, *CONSTANT_FACTORIES)
+        factory = field.default_factory
+        is_constant = field.name in marked or factory is msgspec.NODEFAULT or is_constant_factory(factory)
         if needs_default and (field.required or not is_constant):
             return None
 

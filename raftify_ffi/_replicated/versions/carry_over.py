@@ -9,8 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 from ..._apply.faults import is_node_fault
+from ..codec.defaults import is_constant_factory
 from ..codec.values import types_in
-from ..codec.widening import CONSTANT_FACTORIES, Convert, unchanged, widening
+from ..codec.widening import Convert, unchanged, widening
 from ..context import RUNNING
 from ..formats import NEWEST_FORMAT
 from ..layout import Layout, Part, needs_no_arguments
@@ -123,7 +124,7 @@ def _default_of(cls: type[Any], layout: Layout, name: str) -> Callable[[], Any] 
         return None
     if field.default is not dataclasses.MISSING:
         return lambda: field.default
-    return typing.cast("Any", field.default_factory) if field.default_factory in CONSTANT_FACTORIES else None
+    return typing.cast("Any", field.default_factory) if is_constant_factory(field.default_factory) else None
 
 
 def _to_table(old: TableType | None, old_annotation: Any, new: TableType) -> Convert | None:

@@ -25,7 +25,7 @@ import msgspec
 
 from ..codec.additions import ADDED_MEMBERS, marked_fields
 from ..codec.compare import field_names, is_immutable
-from ..codec.widening import CONSTANT_FACTORIES
+from ..codec.defaults import equals_default, is_constant_factory
 from ..layout import Layout
 from ..methods import Method
 from ..replicated import ALARM_HANDLER, layout_of
@@ -468,7 +468,7 @@ class VersionWalk(Walk):
         marked = marked_fields(cls)
         for name, default, factory in _record_fields(cls):
             if name not in marked or self._has(marked[name][1]):
-                made = factory.__name__ if factory in CONSTANT_FACTORIES else self.refer(factory, None)
+                made = factory.__name__ if is_constant_factory(factory) else self.refer(factory, None)
                 if isinstance(factory, functools.partial):
                     made = f"{made}{any_constant((factory.args, factory.keywords))}"
                 defaults[name] = made or any_constant(default)
@@ -541,7 +541,7 @@ def any_constant(value: Any) -> str | None:
         texts = []
         for name, default, factory in fields:
             item = getattr(value, name, None)
-            if name not in marked or item != (factory() if callable(factory) else default):
+            if name not in marked or not equals_default(item, factory() if callable(factory) else default):
                 texts.append(f"{name}={any_constant(item)}")
         return f"({','.join(texts)})"
     if isinstance(value, (tuple, list, set, frozenset, dict)):

@@ -104,4 +104,5 @@ def _records_with_defaults(signature: Signature) -> list[_Record]:
 
 
 def _has_default(field: seen.Field) -> bool:
-    return field.default not in (NODEFAULT, UNSET) or field.default_factory is not NODEFAULT
+    has_value = field.default is not NODEFAULT and field.default is not UNSET
+    return has_value or field.default_factory is not NODEFAULT
