@@ -32,6 +32,12 @@ class Machines:
         self._monkeypatch = monkeypatch
         self._runs = []
 
+    async def __aenter__(self):
+        return self
+
+    async def __aexit__(self, *_):
+        await self.stop()
+
     async def start(self, number, program=None, *, timeout=TIMEOUT, **options):
         """Runs a program as a new process would. `timeout` limits its wait for the seed."""
         self._monkeypatch.setattr(requested_ids, "_REQUESTS", {})
@@ -93,121 +99,129 @@ class Machines:
 
 
 @pytest.fixture
-async def machines(tmp_path, monkeypatch):
-    machines = Machines(tmp_path, monkeypatch)
-    yield machines
-    await machines.stop()
+def machines(tmp_path, monkeypatch):
+    return Machines(tmp_path, monkeypatch)
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize(
+    "program",
+    [name if name in ("join_cluster", "compat") else pytest.param(name, marks=pytest.mark.deep) for name in PROGRAMS],
+)
 async def test_members_restart_with_and_without_their_seed(machines, program):
-    await machines.form(program)
-    await machines.running[0].propose(b"a=1")
+    async with machines:
+        await machines.form(program)
+        await machines.running[0].propose(b"a=1")
 
-    await machines.stop(1)
-    assert (await machines.start(1, program)).node_id == 2
+        await machines.stop(1)
+        assert (await machines.start(1, program)).node_id == 2
 
-    await machines.stop()
-    third = await machines.start(2, program, timeout=HOPELESS)
-    second = await machines.start(1, program, timeout=HOPELESS)
+        await machines.stop()
+        third = await machines.start(2, program, timeout=HOPELESS)
+        second = await machines.start(1, program, timeout=HOPELESS)
 
-    assert (second.node_id, third.node_id) == (2, 3)
-    assert await third.read(lambda store: store.data) == {"a": "1"}
-    assert sorted(third.status.voters) == machines.directories() == [1, 2, 3]
+        assert (second.node_id, third.node_id) == (2, 3)
+        assert await third.read(lambda store: store.data) == {"a": "1"}
+        assert sorted(third.status.voters) == machines.directories() == [1, 2, 3]
 
 
 async def test_the_newest_directory_of_an_address_is_resumed_unless_the_id_is_explicit(machines):
-    await machines.form("request_id(peer)")
-    await machines.stop(1)
-    assert (await machines.start_with_new_id(1)).node_id == 4
-    await machines.settle()
-    await machines.stop()
-
-    for program in PROGRAMS:
-        assert (await machines.start(1, program, timeout=HOPELESS)).node_id == 4
+    async with machines:
+        await machines.form("request_id(peer)")
+        await machines.stop(1)
+        assert (await machines.start_with_new_id(1)).node_id == 4
+        await machines.settle()
         await machines.stop()
-    for explicit in (2, 9):
-        assert Raft.build(explicit, machines.addrs[1], KeyValue(), machines.config).node_id == explicit
 
-    # The ticket can come from another process, and can be among the peers.
-    sent = (await Raft.request_id(machines.addrs[0], timeout=HOPELESS)).to_json()
-    requested_ids._REQUESTS.clear()
-    ticket = ClusterJoinTicket.from_json(sent)
-    for node_id in (ticket.reserved_id, 4):
-        peers = {1: machines.addrs[0], node_id: machines.addrs[1]}
-        async with Raft.build(node_id, machines.addrs[1], KeyValue(), machines.config, peers) as raft:
-            await raft.join(ticket)
-            assert raft.node_id == 4
+        for program in PROGRAMS:
+            assert (await machines.start(1, program, timeout=HOPELESS)).node_id == 4
+            await machines.stop()
+        for explicit in (2, 9):
+            assert Raft.build(explicit, machines.addrs[1], KeyValue(), machines.config).node_id == explicit
+
+        # The ticket can come from another process, and can be among the peers.
+        sent = (await Raft.request_id(machines.addrs[0], timeout=HOPELESS)).to_json()
+        requested_ids._REQUESTS.clear()
+        ticket = ClusterJoinTicket.from_json(sent)
+        for node_id in (ticket.reserved_id, 4):
+            peers = {1: machines.addrs[0], node_id: machines.addrs[1]}
+            async with Raft.build(node_id, machines.addrs[1], KeyValue(), machines.config, peers) as raft:
+                await raft.join(ticket)
+                assert raft.node_id == 4
 
 
 async def test_a_removed_or_replaced_member_is_not_resumed(machines):
-    await machines.form("join_cluster")
-    first = machines.running[0]
-    for program, removed in [("join_cluster", 3), ("request_id(peer)", 4)]:
-        await machines.stop(2)
-        await first.members.remove(removed)
-        assert (await machines.start(2, program)).node_id == removed + 1
+    async with machines:
+        await machines.form("join_cluster")
+        first = machines.running[0]
+        for program, removed in [("join_cluster", 3), ("request_id(peer)", 4)]:
+            await machines.stop(2)
+            await first.members.remove(removed)
+            assert (await machines.start(2, program)).node_id == removed + 1
 
-    for _ in range(2):  # the second call restarts the replacement
-        await machines.stop(2)
-        assert (await machines.start(2, "join_cluster", replace=5)).node_id == 6
+        for _ in range(2):  # the second call restarts the replacement
+            await machines.stop(2)
+            assert (await machines.start(2, "join_cluster", replace=5)).node_id == 6
 
-    await machines.stop(2)
-    await first.members.remove(6)
-    await machines.settle()
-    await machines.stop()
-    with pytest.raises(RaftTimeout, match="has no member to resume"):
-        await machines.start(2, "request_id(peer)", timeout=HOPELESS)
+        await machines.stop(2)
+        await first.members.remove(6)
+        await machines.settle()
+        await machines.stop()
+        with pytest.raises(RaftTimeout, match="has no member to resume"):
+            await machines.start(2, "request_id(peer)", timeout=HOPELESS)
 
 
 async def test_an_interrupted_join_is_finished(machines):
-    first = await machines.start(0)
-    for number, program in [(1, "join_cluster"), (2, "request_id(peer)")]:
-        addr = machines.addrs[number]
-        ticket = await Raft.request_id(addr, first.addr, timeout=TIMEOUT)
-        async with Raft.build(ticket.reserved_id, addr, KeyValue(), machines.config):
-            pass
-        # The cluster adds the node, which has stopped before it could receive anything.
-        adding = asyncio.ensure_future(first.members.add(ticket.reserved_id, addr))
-        await until(lambda: first.status.learners)
+    async with machines:
+        first = await machines.start(0)
+        for number, program in [(1, "join_cluster"), (2, "request_id(peer)")]:
+            addr = machines.addrs[number]
+            ticket = await Raft.request_id(addr, first.addr, timeout=TIMEOUT)
+            async with Raft.build(ticket.reserved_id, addr, KeyValue(), machines.config):
+                pass
+            # The cluster adds the node, which has stopped before it could receive anything.
+            adding = asyncio.ensure_future(first.members.add(ticket.reserved_id, addr))
+            await until(lambda: first.status.learners)
 
-        await machines.start(number, program)
-        await adding
-    assert sorted(first.status.voters) == machines.directories() == [1, 2, 3]
+            await machines.start(number, program)
+            await adding
+        assert sorted(first.status.voters) == machines.directories() == [1, 2, 3]
 
 
 async def test_a_new_node_without_a_cluster_gets_an_error_and_no_directory(machines):
-    seed, addr, _ = machines.addrs
-    for program in ("request_id(peer)", "request_id(own, peer)", "compat"):
-        with pytest.raises(RaftTimeout, match=f"the node at {addr} got no id .* no member to resume .*{seed}"):
-            await machines.start(1, program, timeout=HOPELESS)
-    with pytest.raises(RaftTimeout, match=seed):
-        await Raft.join_cluster(addr, KeyValue(), machines.config, seeds=[seed], timeout=HOPELESS)
-    assert machines.directories() == []
+    async with machines:
+        seed, addr, _ = machines.addrs
+        for program in ("request_id(peer)", "request_id(own, peer)", "compat"):
+            with pytest.raises(RaftTimeout, match=f"the node at {addr} got no id .* no member to resume .*{seed}"):
+                await machines.start(1, program, timeout=HOPELESS)
+        with pytest.raises(RaftTimeout, match=seed):
+            await Raft.join_cluster(addr, KeyValue(), machines.config, seeds=[seed], timeout=HOPELESS)
+        assert machines.directories() == []
 
-    ticket = await Raft.request_id(seed, timeout=HOPELESS)
-    assert ticket.is_provisional
-    async with Raft.build(7, addr, KeyValue(), machines.config) as raft:
-        with pytest.raises(NoLeader, match="call request_id again"):
-            await raft.join(ticket)
+        ticket = await Raft.request_id(seed, timeout=HOPELESS)
+        assert ticket.is_provisional
+        async with Raft.build(7, addr, KeyValue(), machines.config) as raft:
+            with pytest.raises(NoLeader, match="call request_id again"):
+                await raft.join(ticket)
 
 
+@pytest.mark.deep
 async def test_the_directory_of_another_cluster_is_not_resumed(machines):
-    machines.addrs.pop()
-    await machines.form("join_cluster")
-    await machines.stop()
-    shutil.rmtree(machines.log_dir / "node-1")
+    async with machines:
+        machines.addrs.pop()
+        await machines.form("join_cluster")
+        await machines.stop()
+        shutil.rmtree(machines.log_dir / "node-1")
 
-    await machines.start(0)
-    await Raft.request_id(machines.addrs[0], timeout=TIMEOUT)  # uses up the id 2
-    assert (await machines.start(1, "request_id(peer)")).node_id == 3
-    await machines.settle()
-    await machines.stop()
+        await machines.start(0)
+        await Raft.request_id(machines.addrs[0], timeout=TIMEOUT)  # uses up the id 2
+        assert (await machines.start(1, "request_id(peer)")).node_id == 3
+        await machines.settle()
+        await machines.stop()
 
-    with pytest.raises(WrongDirectory, match=r"node-2 and .*node-3 belong to different clusters"):
-        await machines.start(1, "request_id(peer)", timeout=HOPELESS)
-    await machines.start(0)
-    assert (await machines.start(1, "request_id(peer)", timeout=3)).node_id == 3
+        with pytest.raises(WrongDirectory, match=r"node-2 and .*node-3 belong to different clusters"):
+            await machines.start(1, "request_id(peer)", timeout=HOPELESS)
+        await machines.start(0)
+        assert (await machines.start(1, "request_id(peer)", timeout=3)).node_id == 3
 
 
 def test_a_blocking_node_joins_and_restarts_without_its_seed(tmp_path, monkeypatch):
@@ -233,47 +247,48 @@ def test_a_blocking_node_joins_and_restarts_without_its_seed(tmp_path, monkeypat
 @pytest.mark.parametrize("seed", range(3))
 async def test_each_address_keeps_its_member_through_generated_restarts(machines, seed):
     """The model is the id at each address, and the data. Only a step that asks for a new id changes one."""
-    draw = random.Random(seed)
-    await machines.form(draw.choice(PROGRAMS))
-    ids, data, directories = [1, 2, 3], {}, {1, 2, 3}
+    async with machines:
+        draw = random.Random(seed)
+        await machines.form(draw.choice(PROGRAMS))
+        ids, data, directories = [1, 2, 3], {}, {1, 2, 3}
 
-    for step in range(8):
-        number = draw.choice([1, 2])
-        program = draw.choice(PROGRAMS)
-        action = draw.choice(["restart", "restart all", "new id", "remove", "replace", "cancel"])
-        if draw.random() < 0.3:
-            await machines.running[number].snapshot()
-        await machines.stop(number)
-        await machines.settle()
+        for step in range(8):
+            number = draw.choice([1, 2])
+            program = draw.choice(PROGRAMS)
+            action = draw.choice(["restart", "restart all", "new id", "remove", "replace", "cancel"])
+            if draw.random() < 0.3:
+                await machines.running[number].snapshot()
+            await machines.stop(number)
+            await machines.settle()
 
-        if action == "restart all":
-            await machines.stop()
-            for other in draw.sample(range(3), 3):
-                await machines.start(other, program, timeout=HOPELESS)
-        elif action == "new id":
-            await machines.start_with_new_id(number)
-        elif action == "replace":
-            await machines.start(number, "join_cluster", replace=ids[number])
-        else:
-            if action == "remove":
-                await machines.running[0].members.remove(ids[number])
-            if action == "cancel":
-                await cancel_after(draw.random() / 20, machines.start(number, "join_cluster"))
-            if number not in machines.running:
-                await machines.start(number, program)
+            if action == "restart all":
+                await machines.stop()
+                for other in draw.sample(range(3), 3):
+                    await machines.start(other, program, timeout=HOPELESS)
+            elif action == "new id":
+                await machines.start_with_new_id(number)
+            elif action == "replace":
+                await machines.start(number, "join_cluster", replace=ids[number])
+            else:
+                if action == "remove":
+                    await machines.running[0].members.remove(ids[number])
+                if action == "cancel":
+                    await cancel_after(draw.random() / 20, machines.start(number, "join_cluster"))
+                if number not in machines.running:
+                    await machines.start(number, program)
 
-        if action in ("new id", "remove", "replace"):
-            assert machines.running[number].node_id > max(directories)
-            ids[number] = machines.running[number].node_id
-            directories.add(ids[number])
+            if action in ("new id", "remove", "replace"):
+                assert machines.running[number].node_id > max(directories)
+                ids[number] = machines.running[number].node_id
+                directories.add(ids[number])
 
-        leader = await machines.settle()
-        await leader.propose(f"{step}={action}".encode())
-        data[str(step)] = action
-        assert [machines.running[other].node_id for other in range(3)] == ids
-        assert (sorted(leader.status.voters), leader.status.learners) == (sorted(ids), ())
-        assert machines.directories() == sorted(directories)
-        assert await machines.running[number].read(lambda store: store.data) == data
+            leader = await machines.settle()
+            await leader.propose(f"{step}={action}".encode())
+            data[str(step)] = action
+            assert [machines.running[other].node_id for other in range(3)] == ids
+            assert (sorted(leader.status.voters), leader.status.learners) == (sorted(ids), ())
+            assert machines.directories() == sorted(directories)
+            assert await machines.running[number].read(lambda store: store.data) == data
 
 
 async def cancel_after(delay, call):
