@@ -64,6 +64,8 @@ from .snapshotter import Snapshotter
 
 #: How many exceptions are kept for local proposers to look up.
 _MAX_KEPT_EXCEPTIONS: Final = 1024
+#: How long one is kept if its command has no known local proposer.
+_UNCLAIMED_EXCEPTION_S: Final = 1.0
 #: Once a batch has collected `_MAX_BATCH_RESULT_BYTES` of results above `_SMALL_RESULT_BYTES`, it passes the next ones
 #: to the library immediately. Small commands can have large results, and thousands of them would not fit in memory.
 _SMALL_RESULT_BYTES: Final = 1024
@@ -414,6 +416,8 @@ class Applier:
                 return text
         if wanted and (token or len(self._waiters)):
             self.raised[index] = error
+            if not token:  # it is probably a client's, and its traceback holds the arguments
+                asyncio.get_running_loop().call_later(_UNCLAIMED_EXCEPTION_S, self.raised.pop, index, None)
             if len(self.raised) > _MAX_KEPT_EXCEPTIONS:
                 self.raised.popitem(last=False)
         return text

@@ -116,6 +116,7 @@ class Queries:
                     self._ended(token, data, answer)
                 else:
                     answer.add_done_callback(partial(self._ended, token, data))
+                del answer  # it may hold an error, whose traceback holds this frame
 
     def _begin(self, token: int, data: bytes) -> None:
         """Starts a query on the event loop."""

@@ -98,3 +98,8 @@ class Query(Struct, eq=False):
             # A future cannot hold `StopIteration`.
             self.future.set_exception(RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
             self.future.exception()  # mark it as retrieved, since the caller may be gone
+
+        # The error's traceback may hold this query, so the query must not keep the error.
+        self.error = None
+        self.future = self.future.get_loop().create_future()
+        self.future.cancel()

@@ -69,6 +69,8 @@ class Shutdown:
     def supervise(self, applier: Applier, native: NativeNode) -> None:
         """Starts serving the store. From now on, if either the applier or the engine stops, so does the other."""
         self._applier_task = self._node.create_task(self._supervise_applier(applier))
+        # The node reports a `SystemExit` of the store itself, so asyncio need not log it.
+        self._applier_task.add_done_callback(lambda task: task.cancelled() or task.exception())
         self._finish_task = self._node.create_task(self._finish(applier, native))
 
     async def _supervise_applier(self, applier: Applier) -> None:
