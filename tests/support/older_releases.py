@@ -26,8 +26,8 @@ def older_environment(commit: str) -> dict[str, str]:
     if not releases:
         not_applicable("make test-older builds the older releases")
     package = Path(releases, commit, "raftify_ffi")
-    (library,) = package.glob("libraftify_capi.*")
-    older = {**os.environ, "PYTHONPATH": str(package.parent), PATH_VARIABLE: str(library)}
+    older = {**os.environ, "PYTHONPATH": str(package.parent)}
+    older.pop(PATH_VARIABLE, None)  # the release loads its own library
     imported = run_command([sys.executable, "-c", "import raftify_ffi; print(*raftify_ffi.__path__)"], PROGRAMS, older)
     assert imported.stdout.strip() == str(package), imported.stderr
     return older

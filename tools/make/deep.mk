@@ -128,10 +128,10 @@ test-upstream: $(TOOLS) ## deep: regenerate tests/data/upstream with the raftify
 	$(UPSTREAM)/debug/raftify-upstream write tests/data/upstream
 	RAFTIFY_UPSTREAM=$(UPSTREAM)/debug/raftify-upstream cargo test $(RUST) --test upstream -- --include-ignored
 
-# The releases whose nodes and clients interoperate with the current code. Each is built once, and they share
+# The releases whose nodes and clients interoperate with the current code, oldest first. Each is built once, and they share
 # compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
 # sources the current time.
-OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1 8c29328
+OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1 8c29328 52cb4bf
 # As in the development build, only checksums and compression are optimised.
 OLDER_PROFILE := --config profile.dev.opt-level=0 --config profile.dev.debug=0 \
 	$(foreach crate,crc-fast crc32c lz4_flex memchr xxhash-rust,--config profile.dev.package.$(crate).opt-level=2)
@@ -141,6 +141,8 @@ $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	git archive $* | tar -xm -C $(@D)
 	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi $(OLDER_PROFILE) --target-dir $(dir $(@D))target
 	cp $(dir $(@D))target/debug/$(CARGO_LIBRARY) $(@D)/raftify_ffi
+	@: 'releases since 0.6.0 load it by this name'
+	ln -s $(CARGO_LIBRARY) $(@D)/raftify_ffi/$(LIBRARY)
 	$(BIN)/python $(@D)/raftify_ffi/_build_ffi.py
 	@touch $@
 

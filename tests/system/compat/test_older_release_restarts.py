@@ -1,4 +1,4 @@
-"""Planned restarts in a cluster whose nodes move between 0.5.0 and this release."""
+"""Planned restarts in a cluster whose nodes move between an earlier release and this one."""
 
 import pytest
 from older_releases import older_environment
@@ -9,5 +9,6 @@ pytestmark = pytest.mark.deep
 
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("size", [3, 5])
-def test_restarts_beside_nodes_of_0_5_0_fail_no_call(tmp_path, seed, size):
-    check_planned_restarts(tmp_path, seed, size, older_environment("8c29328"))
+@pytest.mark.parametrize("commit", ["8c29328", "52cb4bf"])
+def test_restarts_beside_older_nodes_fail_no_call(tmp_path, commit, seed, size):
+    check_planned_restarts(tmp_path, seed, size, older_environment(commit))
