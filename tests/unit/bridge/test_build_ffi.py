@@ -67,7 +67,8 @@ def test_our_own_header_has_every_function_the_package_calls() -> None:
     package = Path(library.__file__).parents[1]
     called = {name for file in package.rglob("*.py") for name in re.findall(r"\blib\.(raftify_\w+)", file.read_text())}
     assert len(called) > 20
-    assert {name for name in called if name not in text} == set()
+    declared = set(re.findall(r"\b(raftify_\w+)\s*\((?!\s*\*)", text))  # not the return type of a callback
+    assert called - declared == set()
 
 
 def test_a_library_of_another_version_is_refused() -> None:
