@@ -10,7 +10,7 @@ from harness import one_node, quick_config
 from raftify_ffi import Raft, RaftServiceClient, Replicated, query
 from raftify_ffi._apply import query_threads
 
-TENANT = ContextVar("tenant", default="nobody")
+TENANT = ContextVar("tenant", default="public")
 TENANTS = ["ann", "bob", "eve"]
 
 
