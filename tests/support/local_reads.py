@@ -6,14 +6,16 @@ All times are those of `time.monotonic`, which the processes of a machine share.
 from __future__ import annotations
 
 import math
+import threading
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import accumulate
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from raftify_ffi._calls.call_marks import LatestCall
-from raftify_ffi._sql.local import node
+from raftify_ffi._sql.local import node, queries
 
 MAX_BARRIER_AGE_S = 1.0
 #: The file of the process that only writes.
@@ -40,6 +42,28 @@ MISTAKES = {
     "a kit call": patch.object(LatestCall, "ended", lambda _: None),
     "the age limit": patch.object(node, "_MAX_BARRIER_AGE_S", math.inf),
 }
+
+
+@contextmanager
+def exact_barriers() -> Iterator[None]:
+    """Makes the number of barriers independent of the machine's load, and of earlier tests.
+
+    No barrier expires or times out, and the calls of threads that other tests have left do not outdate one.
+    Run one query before you count: a client's first barrier checks the node with remote calls, which outdate it.
+    """
+    other_threads = set(threading.enumerate()) - {threading.current_thread()}
+    mark_call = LatestCall.ended
+
+    def mark_own_call(latest: LatestCall) -> None:
+        if threading.current_thread() not in other_threads:
+            mark_call(latest)
+
+    with (
+        patch.object(node, "_MAX_BARRIER_AGE_S", math.inf),
+        patch.object(queries, "BARRIER_TIMEOUT_S", math.inf),
+        patch.object(LatestCall, "ended", mark_own_call),
+    ):
+        yield
 
 
 def barriers_of_three_queries(execute: Callable[[str], Any]) -> int | None:

@@ -18,9 +18,9 @@ from django.test import override_settings
 from django.urls import path
 from django_databases import ENGINE, registered, wrapper
 from harness import ProcessCluster, serve
-from local_reads import barriers_of_three_queries
+from local_reads import barriers_of_three_queries, exact_barriers
 from locations import PROGRAMS
-from polling import TIMEOUT, eventually, until
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports, run_command
 from skips import need
 
@@ -34,18 +34,21 @@ def url(sql_addr):
 
 
 @pytest.fixture
-def connection(url):
+def database(url):
     with registered(NAME=url) as connection:
         yield connection
 
 
+@pytest.fixture
+def connection(database):
+    """A connection whose barriers can be counted."""
+    with exact_barriers():
+        database.cursor().execute("SELECT 1")  # checks the local node
+        yield database
+
+
 def barriers(connection):
     return barriers_of_three_queries(lambda sql: connection.cursor().execute(sql))
-
-
-def takes(count, measure):
-    """On a loaded machine, a barrier can expire or time out."""
-    eventually(f"the queries take {count} barriers", lambda: measure() == count)
 
 
 def site(view):
@@ -72,8 +75,8 @@ def test_each_request_takes_one_barrier_until_its_response_is_closed(connection,
             connection.close()
         return get(lambda _: response(barriers(connection) for _ in range(1)))
 
-    takes(["1", "1"], lambda: [request(), request()])
-    takes(3, partial(barriers, connection))
+    assert [request(), request()] == ["1", "1"]
+    assert barriers(connection) == 3
 
 
 def test_a_request_does_not_continue_the_scope_of_one_that_never_finished(connection):
@@ -81,12 +84,9 @@ def test_a_request_does_not_continue_the_scope_of_one_that_never_finished(connec
         barriers(connection)
         raise KeyboardInterrupt
 
-    def request():
-        with pytest.raises(KeyboardInterrupt):
-            get(crash)
-        return get(lambda _: HttpResponse(barriers(connection)))
-
-    takes("1", request)
+    with pytest.raises(KeyboardInterrupt):
+        get(crash)
+    assert get(lambda _: HttpResponse(barriers(connection))) == "1"
 
 
 async def test_an_asgi_request_takes_one_barrier(connection, url):
@@ -102,7 +102,7 @@ async def test_an_asgi_request_takes_one_barrier(connection, url):
         return body["body"]
 
     with site(view):
-        await until(request, lambda body: body == b"1")
+        assert await request() == b"1"
 
 
 def test_refresh_and_a_scope_inside_a_request_take_a_new_barrier(connection):
@@ -114,15 +114,12 @@ def test_refresh_and_a_scope_inside_a_request_take_a_new_barrier(connection):
             counts.append(barriers(connection))
         return HttpResponse(str([*counts, barriers(connection)]))
 
-    takes("[1, 0, 1, 1, 0]", partial(get, view))
+    assert get(view) == "[1, 0, 1, 1, 0]"
 
 
 def test_a_scope_outside_a_request_takes_one_barrier(connection):
-    def task():
-        with connection.read_scope():
-            return barriers(connection)
-
-    takes(1, task)
+    with connection.read_scope():
+        assert barriers(connection) == 1
 
 
 @pytest.mark.deep
@@ -145,10 +142,11 @@ def test_real_servers_make_each_request_a_scope(url, tmp_path, server):
         process = stack.enter_context(Process([sys.executable, "-m", *command], tmp_path, variables))
         stack.callback(process.kill_group)
         process.wait_for_line(ready)
+        page("plain")  # checks the local node
         for name, count in {"plain": "1", "streaming": "1", "background": "3"}.items():
-            takes(count, partial(page, name))
+            assert page(name) == count, name
         if server != "gevent":  # under gevent, Django forbids the queries of async views
-            takes("1", partial(page, "asynchronous"))
+            assert page("asynchronous") == "1"
 
 
 @pytest.mark.parametrize(
@@ -168,7 +166,7 @@ def local_reports(url):
     return [one for one in _checks._check(wrapper(NAME=url)) if one.id != "raftify.E003"]
 
 
-def test_the_check_accepts_the_local_node_and_only_warns_while_it_is_down(connection, sql_addr, url):
+def test_the_check_accepts_the_local_node_and_only_warns_while_it_is_down(database, sql_addr, url):
     eventually("the check passes", lambda: local_reports(url) == [])
     down = f"127.0.0.1:{free_ports(1)[0]}"
     reports = partial(local_reports, f"raftify://{sql_addr}?local={down}")

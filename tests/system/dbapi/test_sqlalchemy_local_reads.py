@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 from doc_examples import blocks_of
-from local_reads import barriers_of_three_queries
-from polling import TIMEOUT, eventually, until
+from local_reads import barriers_of_three_queries, exact_barriers
+from polling import TIMEOUT
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
@@ -44,8 +44,9 @@ def test_each_transaction_of_a_session_takes_one_barrier(sql_addr: str, end: Cal
             end(session)
 
     # The second connection keeps the process's client open.
-    with closing(engine.raw_connection()), Session(engine) as session:
-        eventually("each takes one barrier", lambda: [transaction(), transaction()] == [1, 1])
+    with exact_barriers(), closing(engine.raw_connection()), Session(engine) as session:
+        transaction()  # checks the local node
+        assert [transaction(), transaction()] == [1, 1]
     engine.dispose()
 
 
@@ -58,5 +59,7 @@ async def test_the_recipe_works_for_an_asyncio_engine(sql_addr: str) -> None:
             await session.commit()
             return [*counts, await session.run_sync(barriers)]
 
-    await until(transactions, lambda counts: counts == [1, 0, 1])
+    with exact_barriers():
+        await transactions()  # checks the local node
+        assert await transactions() == [1, 0, 1]
     await engine.dispose()
