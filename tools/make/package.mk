@@ -1,6 +1,6 @@
 # The optimised build: the wheel, the environments that have it installed, and the packages for other languages.
 
-.PHONY: wheel symbols py-test py-smoke static install dist sdist release
+.PHONY: wheel symbols test-envs py-test py-smoke static install dist sdist release
 
 # The wheel is in dist/, and is unpacked beside this file.
 WHEEL := $(CARGO_TARGET_DIR)/wheel/.built
@@ -46,6 +46,8 @@ create_env = echo "==> Creating $(@D) (about 30 seconds)"; python=$(1); "$$pytho
 .PRECIOUS: $(ENVS)/%/.packages
 $(ENVS)/%/.packages: $(LOCK) tests/requirements-lowest.txt | $(VENV)/.pip
 	@$(call create_env,$(call env_python,$*),tests/requirements$(if $(filter lowest,$*),-lowest).txt)
+
+test-envs: $(patsubst %,$(ENVS)/%/.packages,default oldest newest) ## step: create the gate's environments ahead of the wheel
 
 $(ENVS)/%/.installed: $(ENVS)/%/.packages $(WHEEL)
 	@$(call pip_install,$(@D)) --force-reinstall --no-deps dist/raftify_ffi-*.whl
