@@ -1,11 +1,11 @@
 # The tests that are too slow for the gate. Those in Python run on the optimised wheel.
 
 .PHONY: test-deep deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging
-.PHONY: deep-languages deep-upgrades deep-integrations known-bugs soak fuzz memcheck sanitize test-dist test-upstream
+.PHONY: deep-languages deep-upgrades deep-previous deep-integrations known-bugs soak fuzz memcheck sanitize test-dist test-upstream
 .PHONY: test-older test-integrations test-raftify-py check-macos check-workflows
 
 DEEP_PARTS := deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging deep-languages \
-	deep-upgrades deep-integrations
+	deep-upgrades deep-previous deep-integrations
 test-deep: ## deep: run all deep-* parts, which the gate leaves out
 	@MAKE=$(MAKE) .ci/gate $(DEEP_PARTS)
 
@@ -68,6 +68,9 @@ deep-languages: $(OPTIMISED) ## deep: the examples in C, C++, Go, Java and JavaS
 
 deep-upgrades: $(OPTIMISED) test-older test-upstream test-raftify-py ## deep: rolling upgrades from every release, the SQL engine of 0.2.0, and interoperation with raftify and raftify-py
 	$(PYTEST) -m statements
+
+deep-previous: $(OPTIMISED) ## deep: the previous release's README, guides and examples, on the new wheel
+	$(OPTIMISED_BIN)/python tests/integrations/previous_release.py $(lastword $(OLDER)) -n $(SYSTEM_WORKERS) $(PYTEST_OPTIONS)
 
 deep-integrations: test-integrations ## deep: the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django, Wagtail and limits
 
