@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import Awaitable, Sequence
 from functools import partial
@@ -61,7 +62,7 @@ class ClusterJoin(Generic[S]):
 
     async def get_ticket(self, client: RaftServiceClient) -> ClusterJoinTicket:
         """Returns a ticket with the node's real id. `client` is connected to the seeds."""
-        directories = await in_thread(partial(read_directories, self.config))
+        directories = await in_thread(partial(read_directories, os.fsdecode(self.config.log_dir)))
         recorded = recorded_members(directories, [self._addr])
         if any(member.node_id != self._replace for member in recorded):
             ticket = (await ask_for_id(client, self._addr, self._seed_timeout())).ticket

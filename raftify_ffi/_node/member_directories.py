@@ -6,17 +6,16 @@ Only `read_directories` does I/O.
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from .._errors import StorageError, WrongDirectory
 from .._ffi.logs import raft_log
 from .._ffi.offline import inspect
-from .._model.config import Config
 from .._model.paths import expand_path, unquoted
 from .._model.ticket import ClusterJoinTicket
 
@@ -27,6 +26,7 @@ _DIRECTORY_NAME: Final = re.compile(r"node-([1-9][0-9]*)")
 class MemberDirectory:
     """What a node's directory records about its cluster."""
 
+    log_dir: str
     path: str
     node_id: int
     #: The cluster's random id. It is empty until the node begins to join.
@@ -37,39 +37,48 @@ class MemberDirectory:
     index: int
 
 
-def read_directories(config: Config, lowest_id: int = 1) -> list[MemberDirectory]:
-    """Reads the nodes' directories in `log_dir`, even if they are in use. Blocks on disk I/O."""
+def read_directories(log_dir: str, lowest_id: int = 1, placeholder: int | None = None) -> list[MemberDirectory]:
+    """Reads the nodes' directories in `log_dir`, even if they are in use. Blocks on disk I/O.
+
+    If the path contains the provisional id `placeholder`, each node has its own id in that place.
+    """
     directories = []
-    for node_id in sorted(_node_ids(os.fsdecode(config.log_dir))):
-        if node_id < lowest_id:
-            continue
-
-        name = f"node-{node_id}"
-        path = os.path.join(expand_path("log_dir", config.log_dir, holding=name), name)
-        try:
-            report = inspect(path, limit=0)
-        except WrongDirectory:
-            continue  # it has no log
-        except StorageError as error:
-            raft_log.warning("node %d cannot be resumed from its directory: %s", node_id, error)
-            continue
-        if "version_hash" not in report:
-            continue  # raftify-py wrote it
-
-        membership = report["membership"]
-        members = {int(member): addr for member, addr in membership["members"].items()}
-        cluster = report["identity"]["incarnation"] or ""
-        directories.append(MemberDirectory(path, node_id, cluster, members, membership["index"]))
-    return directories
+    for node_id in sorted(_node_ids(log_dir, placeholder)):
+        if node_id >= lowest_id:
+            directories.append(_read(_fill_in(log_dir, placeholder, str(node_id)), node_id))
+    return [directory for directory in directories if directory is not None]
 
 
-def _node_ids(log_dir: str) -> set[int]:
+def _read(log_dir: str, node_id: int) -> MemberDirectory | None:
+    name = f"node-{node_id}"
+    path = os.path.join(expand_path("log_dir", log_dir, holding=name), name)
+    try:
+        report = inspect(path, limit=0)
+    except WrongDirectory:
+        return None  # it has no log
+    except StorageError as error:
+        raft_log.warning("node %d cannot be resumed from its directory: %s", node_id, error)
+        return None
+    if "version_hash" not in report:
+        return None  # raftify-py wrote it
+
+    membership = report["membership"]
+    members = {int(member): addr for member, addr in membership["members"].items()}
+    cluster = report["identity"]["incarnation"] or ""
+    return MemberDirectory(log_dir, path, node_id, cluster, members, membership["index"])
+
+
+def _node_ids(log_dir: str, placeholder: int | None) -> set[int]:
     """Lists both places where `expand_path` may find a node's directory."""
-    names = []
+    names: list[str] = []
     for place in {log_dir, os.path.expanduser(unquoted(log_dir))}:
-        with suppress(OSError):  # it is new, or the node reports what is wrong with it
-            names += os.listdir(place or os.curdir)
+        pattern = os.path.join(_fill_in(glob.escape(place), placeholder, "*"), "node-*")
+        names += map(os.path.basename, glob.glob(pattern))
     return {int(match[1]) for match in map(_DIRECTORY_NAME.fullmatch, names) if match}
+
+
+def _fill_in(path: str, placeholder: int | None, text: str) -> str:
+    return path if placeholder is None else path.replace(str(placeholder), text)
 
 
 def ids_at(addrs: Collection[str], members: Mapping[int, str]) -> set[int]:
@@ -125,7 +134,9 @@ def _choose_cluster(members: Sequence[MemberDirectory], ticket: ClusterJoinTicke
     """Chooses among members of different clusters, by what is known about the peer that was asked."""
     named_by_peer = [member for member in members if member.cluster == ticket.incarnation]
     listing_peer = [member for member in members if ticket.leader_addr in member.members.values()]
-    candidates = named_by_peer or listing_peer or members
+    candidates = named_by_peer or listing_peer
+    if not candidates and not ticket.incarnation:
+        candidates = list(members)
 
     if len(candidates) > 1:
         paths = " and ".join(sorted(member.path for member in candidates))
@@ -133,6 +144,6 @@ def _choose_cluster(members: Sequence[MemberDirectory], ticket: ClusterJoinTicke
             f"{paths} belong to different clusters that had a member at this node's address, and no "
             f"peer said which one is meant; start the node at {ticket.leader_addr} first, or move "
             "the outdated directory out of log_dir",
-            path=os.path.dirname(candidates[0].path),
+            path=candidates[0].log_dir,
         )
     return candidates[0] if candidates else None

@@ -31,7 +31,7 @@ from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verific
 from .._model.events import EventStream
 from .._model.members import Change, MemberChanges
 from .._model.native_config import checked, invalid
-from .._model.peers import Peers, checked_peers, learners_of
+from .._model.peers import checked_peers, learners_of
 from .._model.prepare import quota_bytes
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Role, SnapshotInfo, Status
@@ -130,11 +130,7 @@ class Raft(Generic[S]):
                 value=peers,
             )
 
-        self._node_id = resolve_id(self._given_id, self._raft_addr, config, self._peers)
-        if self._peers and self._given_id in self._peers and self._node_id != self._given_id:
-            self._peers = Peers(self._peers)
-            self._peers[self._node_id] = self._peers.pop(self._given_id)
-
+        self._node_id, config, self._peers = resolve_id(self._given_id, self._raft_addr, config, self._peers)
         self._caller = NodeCaller(self._node_id, config, store, self._machine)
         self._join_ticket: ClusterJoinTicket | None = None
         self._logger: object = None

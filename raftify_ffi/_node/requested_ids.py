@@ -7,6 +7,7 @@ remembers the ids that it has requested. Any other id is explicit, and is used a
 from __future__ import annotations
 
 import asyncio
+import copy
 import os
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,10 +24,13 @@ from .._model.peers import Peers
 from .._model.status import Status
 from .._model.ticket import ClusterJoinTicket, is_provisional_id, provisional_id
 from .._util.cancel_scope import cancel_all
-from .member_directories import ids_at, member_to_resume, read_directories
+from .member_directories import MemberDirectory, ids_at, member_to_resume, read_directories
 
 if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
+
+#: How long a request that has succeeded waits for the peer's status.
+_STATUS_TIMEOUT_S: Final = 1.0
 
 
 @dataclass(frozen=True)
@@ -34,6 +38,8 @@ class IdRequest:
     """The outcome of asking a cluster for an id."""
 
     ticket: ClusterJoinTicket
+    #: The cluster's voters, if a peer has reported them.
+    voters: tuple[int, ...] = ()
     #: Why the ticket is provisional.
     failure: RaftError | None = None
 
@@ -54,24 +60,28 @@ def split_addresses(positional: Sequence[str], *named: str | None) -> tuple[str,
 async def ask_for_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout) -> IdRequest:
     """Reserves an id. If the cluster is unavailable until the deadline, the ticket is provisional."""
     cluster = ""
+    voters: tuple[int, ...] = ()
 
-    async def identify_cluster() -> None:
-        nonlocal cluster
+    async def read_status() -> None:
+        nonlocal cluster, voters
         with suppress(RaftError):  # the request for the id reports it
-            cluster = (await client.status(timeout=timeout)).cluster or ""
+            status = await client.status(timeout=timeout)
+            cluster, voters = status.cluster or "", status.voters
 
-    # A peer can name its cluster even without a leader.
-    identifying = asyncio.ensure_future(identify_cluster())
+    # A peer reports its status even without a leader.
+    reading = asyncio.ensure_future(read_status())
     try:
-        return IdRequest(await client.reserve_id(raft_addr, timeout=timeout))
+        ticket = await client.reserve_id(raft_addr, timeout=timeout)
+        await asyncio.wait([reading], timeout=_STATUS_TIMEOUT_S)
+        return IdRequest(ticket, voters)
     except TlsError:
         raise
     except (RaftTimeout, ConnectionFailed, Removed) as error:
         peer_addr = caller_of(client).addrs[0]
         ticket = ClusterJoinTicket(provisional_id(), raft_addr, peer_addr, incarnation=cluster)
-        return IdRequest(ticket, plain_copy(error))
+        return IdRequest(ticket, voters, plain_copy(error))
     finally:
-        await cancel_all([identifying])
+        await cancel_all([reading])
 
 
 async def request_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout) -> ClusterJoinTicket:
@@ -81,40 +91,57 @@ async def request_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout
     return request.ticket
 
 
-def resolve_id(given_id: int, raft_addr: str, config: Config, peers: Peers | None) -> int:
-    """Returns the id of a node that is built with `given_id`, which is never a provisional one."""
+def resolve_id(given_id: int, raft_addr: str, config: Config, peers: Peers | None) -> tuple[int, Config, Peers | None]:
+    """Returns the id, settings and peers of a node that is built with these. The id is never provisional."""
     request = _REQUESTS.get(given_id)
-    if request is None:
-        if not is_provisional_id(given_id):
-            return given_id
+    if request is None and is_provisional_id(given_id):
         request = IdRequest(ClusterJoinTicket(given_id, raft_addr, raft_addr))  # from another process
-    ticket = request.ticket
+    if request is None:
+        return given_id, config, peers
 
     # In raftify-py, the ticket or the peers can name another address than the node listens on.
-    addrs = {raft_addr, ticket.raft_addr or raft_addr}
+    addrs = {raft_addr, request.ticket.raft_addr or raft_addr}
     if peers is not None and given_id in peers:
         addrs.add(str(peers[given_id]))
 
-    listed_ids = ids_at(addrs, ticket.peers)
-    if not listed_ids and not ticket.is_provisional:
-        return given_id
+    log_dir = os.fsdecode(config.log_dir)
+    member = _find_member(request, addrs, log_dir)
+    if member is None and request.ticket.is_provisional:
+        raise _no_id_error(request.failure, raft_addr, log_dir)
+    if member is None or member.node_id == given_id:
+        return given_id, config, peers
 
-    directories = read_directories(config, lowest_id=min(listed_ids, default=1))
-    member = member_to_resume(directories, addrs, ticket)
-    if member is not None:
-        raft_log.info("resuming node %d from %s", member.node_id, member.path)
-        return member.node_id
+    raft_log.info("resuming node %d from %s, so the ticket's id %d is unused", member.node_id, member.path, given_id)
+    if member.log_dir != log_dir:
+        config = copy.copy(config)
+        config.log_dir = member.log_dir
+    if peers is not None and given_id in peers:
+        peers = Peers(peers)
+        peers[member.node_id] = peers.pop(given_id)
+    return member.node_id, config, peers
+
+
+def _find_member(request: IdRequest, addrs: set[str], log_dir: str) -> MemberDirectory | None:
+    ticket = request.ticket
     if ticket.is_provisional:
-        raise _no_id_error(request.failure, raft_addr, config)
-    return given_id
+        directories = read_directories(log_dir, placeholder=ticket.reserved_id)
+    elif listed_ids := ids_at(addrs, ticket.peers):
+        directories = read_directories(log_dir, lowest_id=min(listed_ids))
+    else:
+        return None
+
+    member = member_to_resume(directories, addrs, ticket)
+    # A voter has received the state, so a directory without it replaces one that was lost.
+    was_wiped = member is not None and not member.members and member.node_id in request.voters
+    return None if was_wiped else member
 
 
-def _no_id_error(failure: RaftError | None, raft_addr: str, config: Config) -> RaftError:
+def _no_id_error(failure: RaftError | None, raft_addr: str, log_dir: str) -> RaftError:
     """Returns the error for a new node that the cluster could not give an id."""
     error = plain_copy(failure or NoLeader("the cluster was unavailable", retryable=True))
     error.args = (
         f"the node at {raft_addr} got no id from its cluster, and log_dir "
-        f"{os.fsdecode(config.log_dir)!r} has no member to resume at that address. Start the cluster "
+        f"{log_dir!r} has no member to resume at that address. Start the cluster "
         f"and try again, or correct the addresses or log_dir. The request for an id failed: {error}",
     )
     return error

@@ -14,7 +14,9 @@ from stores import KeyValue
 
 from raftify_ffi import BlockingRaft, ClusterJoinTicket, NoLeader, Raft, RaftTimeout, WrongDirectory, compat
 from raftify_ffi._ffi.offline import inspect
+from raftify_ffi._model.ticket import provisional_id
 from raftify_ffi._node import join, requested_ids
+from raftify_ffi._node.member_directories import MemberDirectory, member_to_resume
 
 #: The deadline of a request that no cluster can answer.
 HOPELESS = 0.1
@@ -187,6 +189,35 @@ async def test_an_interrupted_join_is_finished(machines):
         assert sorted(first.status.voters) == machines.directories() == [1, 2, 3]
 
 
+@pytest.mark.deep
+async def test_a_voter_that_lost_its_directory_joins_under_a_new_id(machines):
+    async with machines:
+        await machines.form("join_cluster")
+        await machines.stop(1)
+        shutil.rmtree(machines.log_dir / "node-2")
+        with pytest.raises(WrongDirectory, match="new id"):
+            await machines.start(1, "join_cluster")
+
+        assert (await machines.start(1, "request_id(peer)")).node_id == 4
+
+
+async def test_a_log_dir_that_is_named_after_the_id_is_found_without_a_seed(machines):
+    seed, addr, _ = machines.addrs
+
+    async def run_program(timeout):
+        ticket = await Raft.request_id(addr, seed, timeout=timeout)
+        config = quick_config(machines.log_dir / f"[logs] {ticket.reserved_id}")
+        async with Raft.build(ticket.reserved_id, addr, KeyValue(), config) as raft:
+            await raft.join(ticket)
+            return raft.node_id
+
+    async with machines:
+        await machines.start(0)
+        assert await run_program(TIMEOUT) == 2
+    assert await run_program(HOPELESS) == 2
+    assert sorted(path.name for path in machines.log_dir.iterdir()) == ["[logs] 2", "node-1"]
+
+
 async def test_a_new_node_without_a_cluster_gets_an_error_and_no_directory(machines):
     async with machines:
         seed, addr, _ = machines.addrs
@@ -241,6 +272,18 @@ def test_a_blocking_node_joins_and_restarts_without_its_seed(tmp_path, monkeypat
     with Raft.build_blocking(ticket.reserved_id, addr, KeyValue(), config) as second:
         second.join(ticket)
         assert second.node_id == 2
+
+
+def test_a_peer_that_names_its_cluster_rules_out_an_unrelated_one():
+    directory = MemberDirectory(".", "node-2", 2, "aa", {1: "one:1", 2: "two:1"}, 9)
+
+    def is_resumed(peer, cluster):
+        ticket = ClusterJoinTicket(provisional_id(), "", peer, incarnation=cluster)
+        return member_to_resume([directory], ["two:1"], ticket) is directory
+
+    assert is_resumed("alias:1", "") and is_resumed("alias:1", "aa")
+    assert is_resumed("one:1", "bb"), "the peer has lost its directory"
+    assert not is_resumed("other:1", "bb")
 
 
 @pytest.mark.deep
