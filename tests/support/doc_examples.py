@@ -66,8 +66,11 @@ class Workspace:
     directory: Path
     ports: dict[str, str]
 
+    def with_free_ports(self, text: str) -> str:
+        return re.sub(r"\b[78]00\d\b", lambda match: self.ports[match[0]], text)
+
     def adapt(self, text: str) -> str:
-        text = re.sub(r"\b[78]00\d\b", lambda match: self.ports[match[0]], text)
+        text = self.with_free_ports(text)
         # With these settings, the test does not depend on how long the machine's disk takes.
         settings = "Config(tick_interval=0.2, request_timeout=60"
         text = text.replace(" Config(log_dir", f" {settings}, log_dir")
