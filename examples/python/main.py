@@ -34,7 +34,7 @@ def parse_arguments() -> argparse.Namespace:
         "--peer-addr",
         metavar="HOST:PORT",
         action="append",
-        help="join the cluster that this member belongs to; name several, and this node also starts again while one is down",
+        help="join the cluster that this member belongs to; repeat it to name several",
     )
     parser.add_argument("--web-server", metavar="HOST:PORT", help="serve HTTP here")
     parser.add_argument(
@@ -63,7 +63,7 @@ async def run_node(args: argparse.Namespace, stop: asyncio.Event) -> None:
     config = Config(log_dir=args.log_dir)
     node_id, peers, ticket = 1, None, None
     if args.peer_addr:
-        # For an existing member's address, request_id returns that member's id, so the same command restarts the node.
+        # After a restart, build resumes the member in log_dir, even if no peer is running.
         ticket = await Raft.request_id(args.raft_addr, *args.peer_addr)
         node_id = ticket.get_reserved_id()
     elif not args.ignore_static_bootstrap:
