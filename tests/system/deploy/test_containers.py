@@ -8,6 +8,7 @@ import shutil
 import signal
 from collections.abc import Iterator
 from datetime import datetime, timezone
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,12 @@ from doc_examples import blocks_of, directed
 from locations import ROOT, SUPPORT
 from namespaces import Container, Network
 from polling import TIMEOUT, eventually
+from restarts import counters
+from restarts.nodes import ContainerNode
+from restarts.scenario import check_restarts
 from skips import need
+
+INCREMENTS = {"kit": counters.kit, "sql": counters.sql, "custom": counters.tutorial}
 
 
 @pytest.fixture
@@ -114,14 +120,19 @@ def test_compose_runs_the_example_site(network: Network) -> None:
     compose.containers["migrate"].output(*compose.command("migrate"))  # as in the next `docker compose up`
 
 
-@pytest.mark.deep
-def test_the_manifests_run_an_image_with_another_state_machine(network: Network, tmp_path: Path) -> None:
-    need("kubectl", "curl")
+def with_custom_image(network: Network) -> Kubernetes:
     recipes = {block.directive: block.text for block in blocks_of("operations", "custom-image.md")}
-    (tmp_path / "kv.py").write_text(directed("save kv.py")[0].text)
-    (tmp_path / "pod.py").write_text(recipes["save pod.py"])
+    (network.directory / "kv.py").write_text(directed("save kv.py")[0].text)
+    (network.directory / "pod.py").write_text(recipes["save pod.py"])
     cluster = Kubernetes(network, "kit")
     cluster.entrypoint = json.loads(recipes["run pod.py"].removeprefix("ENTRYPOINT").replace("/app", ".."))
+    return cluster
+
+
+@pytest.mark.deep
+def test_the_manifests_run_an_image_with_another_state_machine(network: Network) -> None:
+    need("kubectl", "curl")
+    cluster = with_custom_image(network)
     for number in range(3):
         cluster.start(number)
         cluster.publish(number)
@@ -212,3 +223,51 @@ def test_kubernetes_keeps_writes_through_restarts_a_lost_volume_and_a_restore(
     cluster.wait_for("readinessProbe", 0, 1, 2)
     assert cluster.total() == total
     cluster.pods["raftify-0"].output("raftify_cli", "health", "--timeout=60")
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("kind", ["kit", "sql"])
+def test_serve_without_peers_restarts_with_its_data(kind: str, network: Network) -> None:
+    """Its port is fixed, so it needs its own network."""
+    host = Container(network, "laptop", {}, {})
+    options = ["--sql"] if kind == "sql" else []
+    node = ContainerNode("127.0.0.1:7001", lambda: (host, ["raftify_cli", "serve", *options]))
+    node.start()
+    check_restarts([node], INCREMENTS[kind])
+
+
+@pytest.mark.deep
+@pytest.mark.hangs_after(600)
+@pytest.mark.parametrize(("kind", "folder"), [("kit", "."), ("sql", "django")])
+def test_compose_restarts_with_its_data_and_members(kind: str, folder: str, network: Network) -> None:
+    compose = Compose(network, DEPLOY / folder)
+
+    def service(name: str) -> tuple[Container, list[str]]:
+        return compose.containers[name], compose.command(name)
+
+    names = [f"raftify-{number}" for number in range(3)]
+    nodes = [ContainerNode(f"{name}:7001", partial(service, name)) for name in names]
+    for node in nodes:
+        node.start()
+    check_restarts(nodes, INCREMENTS[kind])
+
+
+@pytest.mark.deep
+@pytest.mark.hangs_after(600)
+@pytest.mark.parametrize("kind", INCREMENTS)
+def test_kubernetes_restarts_with_its_data_and_members(kind: str, network: Network) -> None:
+    """Each start is a new pod, with a new IP address."""
+    need("kubectl")
+    cluster = with_custom_image(network) if kind == "custom" else Kubernetes(network, kind)
+
+    def new_pod(number: int) -> tuple[Container, list[str]]:
+        pod = cluster.create_pod(f"raftify-{number}", cluster.template)
+        cluster.publish(number)
+        return pod
+
+    peers = cluster.objects["ConfigMap", "raftify"]["data"]["RAFTIFY_SERVE_PEERS"]
+    addrs = [peer.partition("=")[2] for peer in peers.split(",")]
+    nodes = [ContainerNode(addr, partial(new_pod, number)) for number, addr in enumerate(addrs)]
+    for node in nodes:
+        node.start()
+    check_restarts(nodes, INCREMENTS[kind])

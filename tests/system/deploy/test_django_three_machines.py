@@ -14,12 +14,16 @@ import sys
 from collections.abc import Iterator
 from datetime import datetime, timezone
 from pathlib import Path
+from subprocess import CompletedProcess
 
 import pytest
 from doc_examples import blocks_of
 from locations import ROOT, SUPPORT
 from namespaces import Container, Network
 from polling import eventually
+from restarts import counters
+from restarts.nodes import Node
+from restarts.scenario import check_restarts
 from skips import need
 
 PAGE = {block.directive: block.text for block in blocks_of("integrations", "django-three-machines.md")}
@@ -67,9 +71,14 @@ class Machine:
         self._container.output("sh", "-c", f"printf %s {shlex.quote(text)} >> {path}")
 
     def run(self, script: str) -> str:
+        done = self.try_run(script)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def try_run(self, script: str) -> CompletedProcess[str]:
         """Runs a script as root, in a shell that is set up as the page says."""
         login = "export PATH=/opt/site/.venv/bin:$PATH no_proxy='*'; [ ! -e /etc/raftify/env ] || { set -a; . /etc/raftify/env; set +a; }"
-        return self._container.output("bash", "-euo", "pipefail", "-c", f"{login}\n{script}")
+        return self._container.run("bash", "-euo", "pipefail", "-c", f"{login}\n{script}")
 
     def save(self, *paths: str) -> None:
         for path in paths:
@@ -97,6 +106,33 @@ class Machine:
             file.unlink()
             print(f"---- {file.stem} on {self._disk.name}\n{self.log(file.stem)}")
         self._container.remove()
+
+
+class Service(Node):
+    """The node of a machine."""
+
+    def __init__(self, machine: Machine, host: str) -> None:
+        self.addr = f"{host}:7001"
+        self._machine = machine
+        self._starts = 0
+
+    def start(self) -> None:
+        self._machine.run(PAGE["start the node"])
+        self._starts += 1
+
+    def send_signal(self, number: signal.Signals) -> None:
+        os.killpg(int(self._machine.run("cat /var/lib/services/raftify.pid")), number)
+
+    def wait_stopped(self) -> None:
+        # A service locks its log until it exits.
+        self._machine.run("cd /var/lib/services; flock raftify.log rm raftify.pid")
+
+    def is_ready(self) -> bool:
+        return self._machine.log("raftify").count("serves at") == self._starts
+
+    def run_cli(self, *arguments: str) -> CompletedProcess[str]:
+        command = shlex.join(["raftify_cli", *arguments])
+        return self._machine.try_run(f"RAFTIFY_ENDPOINTS={self.addr} {command}")
 
 
 @pytest.fixture
@@ -163,3 +199,19 @@ def test_a_site_is_moved_loses_a_machine_and_is_restored(network: Network) -> No
     assert [machine.buy() for machine in (ann, bob, ann)] == [7, 8, 9]
     assert bob.orders() == list(range(1, 10))
     eventually("the archiver continues", lambda: ann.run("curl -fs http://127.0.0.1:8002/readyz || true"))
+
+
+@pytest.mark.deep
+@pytest.mark.hangs_after(600)
+def test_the_nodes_restart_with_their_data_and_members(network: Network) -> None:
+    machines = {host: Machine(network, host) for host in HOSTS}
+    for machine in machines.values():
+        machine.run(PAGE["create the user"])
+    Machine(network, "laptop").run(PAGE["certificates"])
+    for machine in machines.values():
+        machine.save("/etc/raftify/env", f"{UNITS}/raftify.service")
+
+    nodes = [Service(machine, host) for host, machine in machines.items()]
+    for node in nodes:
+        node.start()
+    check_restarts(nodes, counters.sql)

@@ -20,6 +20,9 @@ from installed import install
 from locations import PROGRAMS, ROOT
 from polling import TIMEOUT
 from processes import Process, free_ports, run_command
+from restarts.inventory import key_value_store
+from restarts.recipe import running
+from restarts.scenario import check_restarts
 from skips import need
 
 from raftify_ffi._ffi.library import library_path
@@ -147,6 +150,13 @@ def test_data_survives_kill_9_of_the_leader_and_the_killed_node_catches_up(clust
     cluster.start()
     assert cluster.ask_until(3, "get after", is_answer) == "value kill"
     assert cluster.ask(3, "get key7") == "none"
+
+
+def test_the_cluster_restarts_with_its_data_and_members(program: Program, tmp_path: Path) -> None:
+    variables = [f"{name}={value}" for name, value in program.environment.items()]
+    recipe = key_value_store(["env", *variables, *program.command])
+    with running(recipe, tmp_path) as nodes:
+        check_restarts(nodes, recipe.increment)
 
 
 def test_a_command_that_makes_no_sense_fails_alone_and_a_snapshot_brings_the_state_back(cluster: Cluster) -> None:

@@ -1,0 +1,262 @@
+"""Every program of the README, the manual and the examples that forms a cluster.
+
+`tests/repo/test_restart_inventory.py` fails if it finds one that is missing here.
+"""
+
+from __future__ import annotations
+
+import shlex
+
+from . import counters
+from .recipe import Join, Page, Recipe, Script, for_each_id
+from .scenario import Increment
+
+README = Page("README.md")
+TUTORIAL = Page("docs/tutorial.md")
+C_GUIDE = Page("docs/guides/c.md")
+EMBEDDING = Page("docs/guides/embedding.md")
+KIT = Page("docs/kit/kit.md")
+MEMBERSHIP = Page("docs/operations/membership.md")
+VERSIONS = Page("docs/guides/versions.md")
+WEB_SERVERS = Page("docs/operations/web-servers.md")
+PROGRAMS = Page("examples/programs/README.md")
+PYTHON = Page("examples/python/README.md")
+
+SERVE = "raftify_cli serve"
+KV = TUTORIAL.saved("kv.py")
+KV_COMMANDS = TUTORIAL.code("three processes").splitlines()
+KV_WITH_NODE_4 = KV["kv.py"].replace("NODES = {", 'NODES = {4: "127.0.0.1:7004", ')
+SERVICES = for_each_id(EMBEDDING.quote("python service.py 1"))
+MAIN_COMMANDS = PYTHON.commands("python main.py")
+MAIN_FILES = PYTHON.beside("main.py", "store.py", "web.py", "page.html", "cluster_file.py", "cluster.toml")
+
+
+def _in_place_of_first_service(file: str, command: str, *packages: str) -> Recipe:
+    files = EMBEDDING.saved("flags.py", "service.py", file)
+    return Recipe(files, [command, *SERVICES[1:]], counters.flags, ready="", packages=packages)
+
+
+def _shard(number: int, first_port: int) -> Recipe:
+    page = Page("docs/guides/scaling.md")
+    command = page.quote("python shards.py SHARD NODE")
+    commands = [command.replace("SHARD NODE", f"{number} {node_id}") for node_id in (1, 2, 3)]
+    return Recipe(page.saved("shards.py"), commands, counters.visits, first_port=first_port)
+
+
+def _sql_nodes(page: str, *packages: str) -> Recipe:
+    return Recipe({}, for_each_id(Page(page).command(SERVE)), counters.sql, packages=packages)
+
+
+def _program_commands(file: str) -> list[str]:
+    return [command.replace("jobs.py", file) for command in PROGRAMS.commands("python jobs.py")]
+
+
+def _program(file: str, increment: Increment) -> Recipe:
+    return Recipe(PROGRAMS.beside(file), _program_commands(file), increment)
+
+
+def key_value_store(program: list[str]) -> Recipe:
+    """Returns the recipe for an example in another language, which `test_examples.py` builds."""
+    page = Page("examples/README.md")
+    (members,) = shlex.split(page.command("CLUSTER=").removeprefix("CLUSTER="))
+    commands = [
+        line.removesuffix(" &").replace("$CLUSTER", members).replace("$KV", shlex.join(program))
+        for line in page.commands("$KV")
+    ]
+    return Recipe({}, commands, counters.line_protocol, ready="ready {")
+
+
+RECIPES = {
+    "readme-counter": Recipe(
+        README.saved("counter.py"),
+        for_each_id(README.quote("python counter.py 1")),
+        counters.counter,
+        ready=", leader ",
+    ),
+    "readme-total": Recipe(
+        README.saved("total.py"),
+        ["python total.py"],
+        counters.total,
+        first_port=7004,
+    ),
+    "tutorial": Recipe(KV, KV_COMMANDS, counters.tutorial, ready="was here"),
+    "tutorial-fourth-node": Recipe(
+        KV,
+        KV_COMMANDS,
+        counters.tutorial,
+        ready="was here",
+        joins=[
+            Join(
+                TUTORIAL.code("a fourth process"),
+                ready="was here",
+                files={"kv.py": KV_WITH_NODE_4},
+                admit=TUTORIAL.command("raftify_cli member add"),
+            )
+        ],
+    ),
+    "embedding-service": Recipe(
+        EMBEDDING.saved("flags.py", "service.py"),
+        SERVICES,
+        counters.flags,
+        ready="ready:",
+    ),
+    "embedding-join": Recipe(
+        EMBEDDING.saved("flags.py", "service.py", "join.py"),
+        SERVICES,
+        counters.flags,
+        ready="ready:",
+        joins=[Join("python join.py", ready=EMBEDDING.quote("4 {'dark': True}"))],
+    ),
+    "embedding-fastapi": _in_place_of_first_service(
+        "app.py",
+        EMBEDDING.command("env NODE_ID=1 uvicorn"),
+        "fastapi",
+        "uvicorn",
+    ),
+    "embedding-flask": _in_place_of_first_service(
+        "web.py",
+        EMBEDDING.command("env NODE_ID=1 python"),
+        "flask",
+    ),
+    "embedding-gunicorn": _in_place_of_first_service(
+        "web.py",
+        # Tests that run in parallel would share the control socket.
+        EMBEDDING.command("env NODE_ID=1 gunicorn") + " --no-control-socket",
+        "flask",
+        "gunicorn",
+    ),
+    "embedding-daemon": Recipe(
+        EMBEDDING.saved("flags.py", "daemon.py"),
+        ["python daemon.py"],
+        counters.flags,
+        ready="",
+    ),
+    "embedding-notebook": Recipe(
+        EMBEDDING.saved("flags.py") | {"cell.py": EMBEDDING.code("cell")},
+        ["python -i cell.py"],
+        counters.flags,
+        ready=">>>",
+    ),
+    "versions": Recipe(
+        {"hotel.py": VERSIONS.code("first release")},
+        for_each_id(VERSIONS.quote("python hotel.py 1")),
+        counters.hotel,
+    ),
+    "scaling-shard-0": _shard(0, first_port=7001),
+    "scaling-shard-1": _shard(1, first_port=7004),
+    "metrics": Recipe(
+        KV | Page("docs/operations/metrics.md").saved("monitored.py"),
+        for_each_id("python monitored.py 1"),
+        counters.tutorial,
+        ready="Uvicorn running",
+        packages=["fastapi", "uvicorn"],
+    ),
+    "web-servers": Recipe(
+        KV | WEB_SERVERS.saved("server.py"),
+        for_each_id(WEB_SERVERS.quote("python server.py 1")),
+        counters.tutorial,
+        ready="Uvicorn running",
+        packages=["fastapi", "uvicorn"],
+    ),
+    "serve-kit": Recipe({}, KIT.commands(SERVE), counters.kit),
+    "serve-replaced-node": Recipe(
+        {},
+        KIT.commands(SERVE),
+        counters.kit,
+        joins=[
+            Join(
+                MEMBERSHIP.code("the new process"),
+                ready="serves at",
+                admit=MEMBERSHIP.code("while the new process runs"),
+                replaces=3,
+            )
+        ],
+    ),
+    "serve-sql": _sql_nodes("docs/guides/sql-shell.md"),
+    "serve-django": _sql_nodes("docs/integrations/django-database.md", "django"),
+    "example-celery": Recipe({}, Page("examples/celery/README.md").commands(SERVE), counters.kit),
+    "example-django": Recipe(
+        Page("examples/django/README.md").beside("node.sh", "node.toml"),
+        # The node runs in the background. It inherits the test's pipe, which shows when it exits.
+        for_each_id("sh -c 'exec 3>&1; . ./node.sh; wait' sh 1"),
+        counters.sql,
+        ready="",
+        packages=["django"],
+    ),
+    "example-batteries": _program("batteries.py", counters.batteries),
+    "example-jobs": _program("jobs.py", counters.jobs),
+    "example-locks": _program("locks.py", counters.locks),
+    "example-sql": _program("sql.py", counters.sql),
+    "example-web-service": Recipe(
+        PROGRAMS.beside("web_service.py", "batteries.py"),
+        _program_commands("web_service.py"),
+        counters.batteries,
+        ready="",
+        packages=["aiohttp"],
+    ),
+    "example-python": Recipe(
+        MAIN_FILES,
+        MAIN_COMMANDS[:3],
+        counters.http_store,
+        ready="",
+        packages=["aiohttp"],
+    ),
+    "example-python-join": Recipe(
+        MAIN_FILES,
+        MAIN_COMMANDS[:3],
+        counters.http_store,
+        ready="",
+        joins=[Join(MAIN_COMMANDS[3])],
+        packages=["aiohttp"],
+    ),
+    "example-python-join-a-single-node": Recipe(
+        MAIN_FILES,
+        [f"{MAIN_COMMANDS[0]} {PYTHON.quote('--ignore-static-bootstrap')}"],
+        counters.http_store,
+        ready="",
+        joins=[Join(f"{command} --peer-addr 127.0.0.1:7001") for command in MAIN_COMMANDS[1:3]],
+        packages=["aiohttp"],
+    ),
+}
+
+SCRIPTS = {
+    "objects": Script(
+        Page("docs/guides/objects.md").saved("accounts.py"),
+        "python accounts.py",
+        "ann has 40, and all have 40\n",
+    ),
+    "raftify-py": Script(
+        Page("docs/guides/raftify-py.md").saved("names.py"),
+        "python names.py",
+        "b'ann;bob;ann;' True\nb'ann;bob;ann;bob;'\n",
+    ),
+    "sqlite": Script(
+        Page("docs/guides/sqlite.md").saved("stock.py"),
+        "python stock.py",
+        "[('chair', 4)]\n",
+    ),
+    "kit": Script(KIT.saved("shop.py"), "python shop.py", "2\n"),
+    "embedding": Script(EMBEDDING.saved("flags.py", "script.py"), "python script.py", "10 True\n"),
+    "c": Script(
+        C_GUIDE.saved("sum.c"),
+        "./sum",
+        "the sum is 14\n",
+        build=C_GUIDE.command("raftify_cli build-flags"),
+    ),
+}
+
+#: What starts a node but is in neither table, and why. A block is named by its page and directive.
+ELSEWHERE = {
+    "README.md: part of sum.c": "an excerpt from the C guide",
+    "docs/operations/tls.md: in a node with certificates": "not a whole program",
+    "docs/operations/custom-image.md: save pod.py": "deploy/test_containers.py",
+    "docs/integrations/django-three-machines.md: save /etc/systemd/system/raftify.service": (
+        "deploy/test_django_three_machines.py"
+    ),
+    "examples/c/kv.c": "examples/test_examples.py",
+    "examples/cpp/kv.cpp": "examples/test_examples.py",
+    "examples/go/raftify/node.go": "examples/test_examples.py",
+    "examples/java/Kv.java": "examples/test_examples.py",
+    "examples/node/kv.js": "examples/test_examples.py",
+    "examples/node/raftify.js": "examples/test_examples.py",
+}
