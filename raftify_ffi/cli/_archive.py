@@ -16,9 +16,6 @@ from . import _archive_check, _archive_log, _archive_restore, _arguments, _clust
 from ._serve_logs import logging_to_stderr
 from ._times import Span, span_text
 
-#: The seconds within which a node has to accept the first connection.
-_CONNECT_TIMEOUT_S = 5.0
-
 
 @click.group(short_help="Back up continuously, and restore to any second.")
 def archive() -> None:
@@ -78,9 +75,8 @@ def _run(
     from .._ffi.logs import raft_log
     from .._node.signals import EndSignals
 
-    addrs = _cluster.split_addrs([addr])
     archiver = Archiver(
-        addrs,
+        _cluster.split_addrs([addr]),
         open_destination(destination),
         tls=_cluster.chosen_tls(),
         keep=keep or math.inf,
@@ -91,7 +87,6 @@ def _run(
 
     async def work(signals: EndSignals) -> None:
         loop = asyncio.get_running_loop()
-        await _cluster.first_alive(addrs, _CONNECT_TIMEOUT_S)
         signals.call_on_first(lambda: tell(loop, archiver.stop))
         if keep:
             raft_log.info("keeping what a restore within the last %s needs, and deleting the rest", span_text(keep))
