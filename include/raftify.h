@@ -1525,6 +1525,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * when the warnings about that begin. "log_time_ahead" is the number of seconds by which the time of the log is
  * ahead of the node's clock, if that is at least 5.
  *
+ * A peer has a "connection_error" while the node cannot connect to it, as when its name does not resolve. It has none
+ * if it is "refused", or if nothing listens at its address.
+ *
  * "replies" has the "size" in bytes of the results that clients have not read yet, and its "limit" (max_reply_bytes).
  * Of the results that did not fit, "delayed" counts those of queries, and "dropped" those of commands.
  *
@@ -1937,7 +1940,8 @@ raftify_status raftify_snapshot(struct raftify_node *node,
  * applying until the COMPLETION, then call raftify_snapshot, and close the node when that has completed.
  *
  * COMPLETION: every command in the node's log is committed and applied. Otherwise the status is
- * RAFTIFY_ERR_NO_LEADER or RAFTIFY_ERR_TIMEOUT, and the next start replays the rest.
+ * RAFTIFY_ERR_NO_LEADER or RAFTIFY_ERR_TIMEOUT, and the next start replays the rest. It is
+ * RAFTIFY_ERR_FORMAT_TOO_NEW if the application lacks a version that the log needs.
  *
  * token, error: as for raftify_propose.
  * timeout_ms: the node waits for other members for at most half of it. The default is "conf_change_request_timeout".

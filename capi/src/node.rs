@@ -238,6 +238,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// when the warnings about that begin. "log_time_ahead" is the number of seconds by which the time of the log is
 /// ahead of the node's clock, if that is at least 5.
 ///
+/// A peer has a "connection_error" while the node cannot connect to it, as when its name does not resolve. It has none
+/// if it is "refused", or if nothing listens at its address.
+///
 /// "replies" has the "size" in bytes of the results that clients have not read yet, and its "limit" (max_reply_bytes).
 /// Of the results that did not fit, "delayed" counts those of queries, and "dropped" those of commands.
 ///

@@ -522,7 +522,8 @@ pub unsafe extern "C" fn raftify_snapshot(
 /// applying until the COMPLETION, then call raftify_snapshot, and close the node when that has completed.
 ///
 /// COMPLETION: every command in the node's log is committed and applied. Otherwise the status is
-/// RAFTIFY_ERR_NO_LEADER or RAFTIFY_ERR_TIMEOUT, and the next start replays the rest.
+/// RAFTIFY_ERR_NO_LEADER or RAFTIFY_ERR_TIMEOUT, and the next start replays the rest. It is
+/// RAFTIFY_ERR_FORMAT_TOO_NEW if the application lacks a version that the log needs.
 ///
 /// token, error: as for raftify_propose.
 /// timeout_ms: the node waits for other members for at most half of it. The default is "conf_change_request_timeout".

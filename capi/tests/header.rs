@@ -223,6 +223,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         connected: true,
         last_seen: None,
         refused: None,
+        connection_error: Some(String::new()),
         release: Some(String::new()),
     };
     let status = Status {

@@ -28,6 +28,7 @@ fn identity(id: NodeId, initial: &BTreeMap<NodeId, String>) -> Identity {
         cluster_id: "default".into(),
         incarnation: None,
         past: Default::default(),
+        archive_position: 0,
     }
 }
 

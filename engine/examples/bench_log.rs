@@ -43,6 +43,7 @@ fn open(dir: &Path, engine: LogEngine) -> Log {
                 cluster_id: String::new(),
                 incarnation: None,
                 past: Default::default(),
+                archive_position: 0,
             },
             cluster: ClusterRecord { index: 1, cluster: cluster.clone() },
             hard_state: HardState { term: 1, vote: 1, commit: 1 },

@@ -132,6 +132,29 @@ fn s41_a_voter_keeps_storing_commands_until_the_last_restarted_one_has_the_log()
 }
 
 #[test]
+fn s41_no_leader_resends_commands_to_a_sealed_member() {
+    let mut world = cluster(1, profile(3));
+    let token = world.ask_by(3, Op::Stop, Some(SOON), |core, token| core.prepare_stop(token, Some(SOON))).unwrap();
+    world.outcome(token).unwrap();
+
+    for leader in [1, 2] {
+        ask(&mut world, leader, Request::TransferLeader(Some(leader))).unwrap();
+        world.done(leader, 10);
+        world.run_for(SECOND);
+        let appends = count(&world, "appends to stopping nodes");
+        assert!(appends > 0);
+
+        world.done(leader, 10);
+        world.run_for(SECOND);
+        assert_eq!(count(&world, "appends to stopping nodes"), appends);
+    }
+
+    world.close(3, NEVER);
+    world.start(3);
+    world.done(3, 1);
+}
+
+#[test]
 fn a_voter_cannot_be_removed_just_after_another_has_stopped_or_gone_silent() {
     for is_silent in [false, true] {
         let mut world = cluster(1, profile(3));
@@ -292,6 +315,56 @@ fn s30_a_returning_member_reports_a_long_backlog_until_it_has_caught_up() {
         world.done(3, 1);
         assert!((1..=3).all(|id| !core(&world, id).is_catching_up()));
     }
+}
+
+/// Lets an archiver read a node's whole log, and disconnect.
+fn archive_once(world: &mut World, node: u64) {
+    let place = world.place(node).unwrap();
+    for index in [Some(core(world, node).positions().commit), None] {
+        world.life(place).unwrap().core.archived_index = index;
+        world.run_for(200 * MILLI);
+    }
+}
+
+#[test]
+fn s43_a_member_keeps_its_log_for_a_stopped_archiver_even_after_all_nodes_have_crashed() {
+    let mut world = with_absent_member(1, 1000);
+    archive_once(&mut world, 2);
+    world.crash(1, false, NEVER);
+    world.crash(2, false, NEVER);
+
+    world.start(1);
+    assert!(!returns_by_snapshot(&mut world));
+}
+
+#[test]
+fn s43_an_archiver_counts_until_compaction_has_passed_it() {
+    for has_returned in [false, true] {
+        let mut profile = Profile { padding: 0, ..profile(3) };
+        profile.config.snapshot_entries = 1_000_000;
+        profile.config.trailing_entries = 1100;
+        let mut world = cluster(1, profile);
+        archive_once(&mut world, 2);
+        world.done(1, 1200);
+        if has_returned {
+            archive_once(&mut world, 2);
+        }
+
+        ask(&mut world, 1, Request::Snapshot).unwrap();
+        stop(&mut world, 3);
+        world.profile.padding = 1000;
+        world.done(1, 1000);
+        assert_eq!(returns_by_snapshot(&mut world), !has_returned);
+    }
+}
+
+#[test]
+fn s43_a_requested_snapshot_keeps_the_log_for_a_stopped_archiver() {
+    let mut world = cluster(1, profile(1));
+    archive_once(&mut world, 1);
+    world.done(1, 11_000);
+    ask(&mut world, 1, Request::Snapshot).unwrap();
+    assert!(core(&world, 1).first_index() < 10);
 }
 
 #[test]

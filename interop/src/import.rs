@@ -250,6 +250,7 @@ fn build(
             cluster_id: cluster_id.to_owned(),
             incarnation: Some(incarnation),
             past: Default::default(),
+            archive_position: 0,
         };
         // Only term, commit and index are taken from this bootstrap record. The members come from `cluster`.
         let (hard_state, record, snapshot) =

@@ -30,6 +30,33 @@ pub(crate) struct GracefulStop {
     /// When the node last had a leader, or began to stop.
     had_leader_at: Micros,
     sealed_at: Option<Micros>,
+    dropped_command: DroppedCommand,
+}
+
+/// The first command from the newest leader that a sealed log has not stored. Both fields are 0 if there is none.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct DroppedCommand {
+    pub leader_term: u64,
+    pub index: u64,
+}
+
+impl DroppedCommand {
+    fn note(&mut self, leader_term: u64, index: u64) {
+        if leader_term > self.leader_term {
+            *self = DroppedCommand { leader_term, index };
+        } else if leader_term == self.leader_term {
+            self.index = self.index.min(index);
+        }
+    }
+}
+
+/// How far the state machine has applied the log.
+pub(crate) struct MachineProgress {
+    pub applied_index: u64,
+    /// Whether it gets further if the node waits.
+    pub can_advance: bool,
+    /// Why the application cannot apply the whole log (S22, versions).
+    pub unsupported: Option<String>,
 }
 
 /// Whether the result of this entry depends on the application's code.
@@ -97,11 +124,16 @@ impl GracefulStop {
             deadline: local.now.saturating_add(timeout),
             had_leader_at: local.now,
             sealed_at: None,
+            dropped_command: DroppedCommand::default(),
         }
     }
 
     pub fn is_sealed(&self) -> bool {
         self.sealed_at.is_some()
+    }
+
+    pub fn dropped_command(&self) -> DroppedCommand {
+        self.dropped_command
     }
 
     pub fn take_token(&mut self) -> Option<Token> {
@@ -114,23 +146,25 @@ impl GracefulStop {
 
     /// Returns how many of these received entries the log may take. A sealed log still takes the cluster's own
     /// entries, because a new leader commits nothing without its first entry.
-    pub fn admit(&self, consensus: &Consensus, entries: &[Entry]) -> usize {
+    pub fn admit(&mut self, consensus: &Consensus, leader_term: u64, entries: &[Entry]) -> usize {
         if !self.is_sealed() || known_bugs::on(Bug::StoresCommandsAfterSealing) {
             return entries.len();
         }
         let is_new_command = |entry: &Entry| is_command(entry) && consensus.term_at(entry.index) != Some(entry.term);
-        entries.iter().position(is_new_command).unwrap_or(entries.len())
+        let admitted = entries.iter().position(is_new_command).unwrap_or(entries.len());
+        if let Some(dropped) = entries.get(admitted) {
+            self.dropped_command.note(leader_term, dropped.index);
+        }
+        admitted
     }
 
-    /// Takes the next steps, and returns the answer to the request once it is known. The state machine has reached
-    /// `applied_index`, and can go up to `applicable_index`.
+    /// Takes the next steps, and returns the answer to the request once it is known.
     pub fn advance(
         &mut self,
         local: &Local,
         consensus: &Consensus,
         peers: &PeerTable,
-        applied_index: u64,
-        applicable_index: u64,
+        machine: MachineProgress,
     ) -> Option<(Token, Result<()>)> {
         self.token?;
         let may_wait = self.may_wait_for_cluster(local, consensus, peers);
@@ -143,13 +177,17 @@ impl GracefulStop {
         let informs_members = owes_commit_index(local, consensus, peers)
             && local.is_recent(sealed_at)
             && local.now < self.cluster_deadline;
-        let is_applying = applied_index < applicable_index && local.now < self.deadline;
+        let is_applying = machine.can_advance && local.now < self.deadline;
         if (may_wait && !is_committed) || informs_members || is_applying {
             return None;
         }
 
         let (committed, last) = (local.core_applied, consensus.last_index());
-        let result = if applied_index < committed {
+        let applied_index = machine.applied_index;
+        let is_stuck = applied_index < committed && !machine.can_advance;
+        let result = if let Some(reason) = machine.unsupported.filter(|_| is_stuck) {
+            Err(Error::not_done(ErrorCode::FormatTooNew, reason))
+        } else if applied_index < committed {
             let text = format!("it has applied the log only up to index {applied_index} of {committed}");
             Err(Error::not_done(ErrorCode::Timeout, text))
         } else if !is_committed {

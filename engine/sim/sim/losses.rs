@@ -39,6 +39,7 @@ impl World {
             identity.directory = directory;
             identity.incarnation = None;
             identity.past = Past::default();
+            identity.archive_position = 0;
         }
         host.disk = Disk::new(Image::born(identity, &host.founding));
         host.kept = None;

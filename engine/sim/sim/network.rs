@@ -330,6 +330,9 @@ impl World {
             if !message.entries.is_empty() && self.life(to).is_some_and(|life| life.core.disk.is_behind()) {
                 self.count("appends to paused nodes");
             }
+            if !message.entries.is_empty() && self.life(to).is_some_and(|life| life.core.is_stopping()) {
+                self.count("appends to stopping nodes");
+            }
         }
         let Some(life) = self.life(to) else { return };
         match body {

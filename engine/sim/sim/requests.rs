@@ -13,7 +13,7 @@ impl World {
         self.ask_by(id, op, timeout, |core, token| core.submit(token, request, timeout))
     }
 
-    pub(super) fn ask_by(
+    pub fn ask_by(
         &mut self,
         id: u64,
         op: Op,

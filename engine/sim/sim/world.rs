@@ -115,6 +115,7 @@ impl World {
             cluster_id: "sim".into(),
             incarnation: None,
             past: Default::default(),
+            archive_position: 0,
         };
         let disk = Disk::new(Image::born(identity, &founding));
         let skew = self.profile.clock_skew;

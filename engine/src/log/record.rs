@@ -155,6 +155,8 @@ struct IdentityBody {
     starts: Vec<u64>,
     #[prost(string, tag = "7")]
     went_back: String,
+    #[prost(uint64, tag = "8")]
+    archive_position: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -333,6 +335,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
         incarnation: identity.incarnation.map(Uid::to_bytes).unwrap_or_default(),
         starts: identity.past.starts.clone(),
         went_back: identity.past.went_back.clone(),
+        archive_position: identity.archive_position,
     };
     seal(&Meta::Identity.key(), &body)
 }
@@ -347,8 +350,8 @@ pub(crate) fn decode_identity(value: &[u8]) -> Result<Identity, Fault> {
         return damaged("the identity's incarnation is not 16 bytes");
     }
     let past = Past { starts: body.starts, went_back: body.went_back };
-    let IdentityBody { node_id, digest, cluster_id, .. } = body;
-    Ok(Identity { node_id, directory, digest, cluster_id, incarnation, past })
+    let IdentityBody { node_id, digest, cluster_id, archive_position, .. } = body;
+    Ok(Identity { node_id, directory, digest, cluster_id, incarnation, past, archive_position })
 }
 
 pub(crate) fn encode_cluster(record: &ClusterRecord) -> Vec<u8> {
@@ -564,6 +567,7 @@ mod tests {
             cluster_id: "blue".into(),
             incarnation: Some(Uid(5)),
             past: Past { starts: vec![3, u64::MAX], went_back: "told by node 2".into() },
+            archive_position: 12,
         };
         assert_eq!(decode_identity(&encode_identity(&identity)), Ok(identity.clone()));
         let fresh = Identity { incarnation: None, ..identity.clone() };

@@ -20,6 +20,7 @@ pub(super) fn identity(node_id: u64) -> Identity {
         cluster_id: String::new(),
         incarnation: None,
         past: Default::default(),
+        archive_position: 0,
     }
 }
 

@@ -238,6 +238,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
             cluster_id,
             incarnation: None,
             past: Default::default(),
+            archive_position: 0,
         };
         let (hard_state, cluster, snapshot) = new_log(&founding);
         Ok(NewLog { identity, cluster, hard_state, snapshot })
@@ -439,6 +440,7 @@ mod tests {
                 cluster_id: String::new(),
                 incarnation: named.cluster.incarnation(),
                 past: Default::default(),
+                archive_position: 0,
             },
             hard_state: HardState { term: 2, vote: 0, commit: 40 },
             cluster: ClusterRecord { index: 40, cluster: named.cluster.clone() },

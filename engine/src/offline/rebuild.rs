@@ -262,6 +262,7 @@ fn build(
             cluster_id: source.cluster_id.clone(),
             incarnation: Some(number),
             past: Default::default(),
+            archive_position: 0,
         };
         Ok(NewLog {
             identity,

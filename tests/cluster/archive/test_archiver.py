@@ -53,6 +53,27 @@ async def test_changed_code_gets_a_base(raft_cluster, destination, catalog):
     assert len({base.code for base in catalog.bases(period)}) == 2
 
 
+async def test_a_rolling_restart_leaves_no_gap_while_the_archiver_is_stopped(raft_cluster, destination, catalog):
+    cluster = await raft_cluster(KeyValue, nodes=3)
+    await write(cluster, "a")
+    for node in cluster.nodes:
+        await node.raft.snapshot()  # a leader must know that the state is small
+    async with archiving(cluster.addrs.values(), destination) as archiver:
+        await archived(archiver, cluster.leader.raft)
+
+    missed = [b"key=" + b"x" * 300_000, b"key=x"]
+    for node in cluster.nodes:
+        await node.stop()
+        for one in missed:
+            await cluster.propose(one)
+        await node.start()
+
+    async with archiving(cluster.addrs.values(), destination) as archiver:
+        await archived(archiver, cluster.leader.raft)
+    assert reasons(catalog) == ["start"]
+    assert commands_in(catalog) == missed * 3
+
+
 async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(
     raft_cluster, destination, catalog, tmp_path
 ):

@@ -282,6 +282,11 @@ impl ApplyPipeline {
         self.outstanding.iter().any(|o| matches!(o, Outstanding::Restore { meta, .. } if meta.index < limit))
     }
 
+    /// Whether the state machine has finished all that it was given, and no snapshot is about to arrive.
+    pub fn is_idle(&self) -> bool {
+        !self.replaced && self.outstanding.is_empty()
+    }
+
     pub fn restoring(&self) -> bool {
         self.replaced || self.outstanding.iter().any(|o| matches!(o, Outstanding::Restore { .. }))
     }

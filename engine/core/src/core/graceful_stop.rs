@@ -2,7 +2,7 @@
 
 use super::Core;
 use crate::clock::Micros;
-use crate::graceful_stop::{has_uncommitted_commands, majority_stays, stopping_error, GracefulStop};
+use crate::graceful_stop::{has_uncommitted_commands, majority_stays, stopping_error, GracefulStop, MachineProgress};
 use crate::types::request::{Reply, Token};
 
 impl Core {
@@ -27,8 +27,21 @@ impl Core {
         self.snapshots.keep_log_for_restart();
     }
 
+    fn machine_progress(&self) -> MachineProgress {
+        // The applied index is not enough: it stays behind a snapshot that the application cannot restore.
+        let has_work = self.pipeline.queued() < self.applicable() || !self.pipeline.is_idle();
+        MachineProgress {
+            applied_index: self.applied(),
+            can_advance: has_work && self.applied() < self.applicable(),
+            unsupported: self.program.held_back_because(&self.local),
+        }
+    }
+
     pub(super) fn advance_stop(&mut self) {
-        let (applied_index, applicable_index) = (self.applied(), self.applicable());
+        if !self.is_stopping() {
+            return;
+        }
+        let machine = self.machine_progress();
         let Core { stop: Some(stop), local, consensus, peers, transfers, requests, .. } = self else { return };
 
         let hands_over = consensus.is_leader() && majority_stays(local, consensus, peers, false);
@@ -36,7 +49,7 @@ impl Core {
             transfers.before_close(local, consensus, peers, false);
         }
 
-        if let Some((token, result)) = stop.advance(local, consensus, peers, applied_index, applicable_index) {
+        if let Some((token, result)) = stop.advance(local, consensus, peers, machine) {
             requests.end_calls_from(0, &stopping_error(local));
             requests.answer(token, result.map(|()| Reply::Done));
         }

@@ -28,6 +28,8 @@ mod upkeep;
 mod usage;
 mod verification;
 
+use std::collections::BTreeMap;
+
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
@@ -48,6 +50,7 @@ use crate::repair::Repairs;
 use crate::replication::commit_coalescer::CommitCoalescer;
 use crate::replication::fetches::Fetches;
 use crate::replication::pending_writes::PendingWrites;
+use crate::replication::sealed_members::SealedMembers;
 use crate::requests::forward::Forwards;
 use crate::requests::leader_transfer::Transfers;
 use crate::requests::queries::Queries;
@@ -76,6 +79,7 @@ pub struct Core {
 
     pub(crate) failover: Failover,
     pub(crate) stop: Option<GracefulStop>,
+    pub(crate) sealed_members: SealedMembers,
     pub(crate) writes: PendingWrites,
     pub(crate) fetches: Fetches,
     pub(crate) commit_coalescer: CommitCoalescer,
@@ -108,6 +112,8 @@ pub struct Core {
     pub certificate_expires: Option<u64>,
     /// Set by the driver, and only shown in the status.
     pub certificate_renewal_due: Option<u64>,
+    /// Set by the driver, and only shown in the status.
+    pub connection_errors: BTreeMap<NodeId, String>,
     /// The background tasks that keep failing, for the status.
     pub failing_tasks: Vec<FailingTask>,
     /// Set by the driver. The core reports to it what it holds, and shows it in the status.

@@ -72,9 +72,9 @@ impl Core {
             self.consensus.follow_sender(&received.head);
             return self.reject(MessageType::MsgAppendResponse, from, received.head.term, received.head.index);
         }
-        if let Some(stop) = self.stop.as_ref().filter(|_| kind == MessageType::MsgAppend as i32) {
+        if let Some(stop) = self.stop.as_mut().filter(|_| kind == MessageType::MsgAppend as i32) {
             // Even if no entry is left, the message still brings the commit index.
-            received.entries.truncate(stop.admit(&self.consensus, &received.entries));
+            received.entries.truncate(stop.admit(&self.consensus, received.head.term, &received.entries));
         }
         if kind == MessageType::MsgAppend as i32 && !received.entries.is_empty() {
             let admitted = self.snapshots.admit(&self.local, &self.consensus, &self.pipeline, &received.entries);
@@ -110,7 +110,10 @@ impl Core {
         }
         if let Some(last_index) = self.consensus.resumes_after(&message) {
             let Core { local, consensus, peers, pipeline, snapshots, .. } = self;
-            snapshots.cheaper_catch_up.choose(local, consensus, peers, pipeline, from, last_index);
+            // The member may have been away since before the archiver's first run.
+            if !snapshots.archive_position.needs_log(consensus) {
+                snapshots.cheaper_catch_up.choose(local, consensus, peers, pipeline, from, last_index);
+            }
         }
         self.consensus.step(message);
     }

@@ -2,7 +2,7 @@
 
 use super::Core;
 use crate::compatibility::needs_switch;
-use crate::graceful_stop::releases_members;
+use crate::graceful_stop::{releases_members, GracefulStop};
 use crate::repair::pending_repair;
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskState;
@@ -12,6 +12,7 @@ impl Core {
     pub fn receive_report(&mut self, from: NodeId, report: MemberReport) {
         if self.local.failed.is_none() && self.peers.listens_to(&self.local, &self.consensus, from) {
             self.peers.receive_report(&self.local, from, report);
+            self.snapshots.archive_position.advance_to(report.archive_position);
             if self.peers.is_stopping(from) {
                 self.transfers.abort_transfer_to(&mut self.consensus, from);
             }
@@ -31,14 +32,20 @@ impl Core {
     }
 
     pub(super) fn send_reports(&mut self) {
+        let archive_position = self.snapshots.archive_position;
+        let is_archived = self.archived_index.is_some() || archive_position.needs_log(&self.consensus);
+        let dropped = self.stop.as_ref().map(GracefulStop::dropped_command).unwrap_or_default();
         let report = MemberReport {
             start: self.local.start,
             applied_index: self.applied(),
             priority: self.local.config.priority,
             can_serve: self.can_serve(),
             has_stepped_down: self.transfers.ranking.has_stepped_down,
-            needs_entries: self.archived_index.is_some() || self.requests.awaits_entries(),
+            needs_entries: is_archived || self.requests.awaits_entries(),
             is_stopping: self.is_stopping(),
+            archive_position: archive_position.index(),
+            dropped_index: dropped.index,
+            dropped_in_term: dropped.leader_term,
             ..MemberReport::default()
         };
 

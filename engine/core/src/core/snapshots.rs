@@ -20,6 +20,16 @@ impl Core {
         self.consensus.snapshot()
     }
 
+    /// Notes how far this node's archivers have read, and stores what it knows about all of them.
+    pub(super) fn update_archive_position(&mut self) {
+        let position = &mut self.snapshots.archive_position;
+        if let Some(index) = self.archived_index {
+            // A client can ask for any index.
+            position.advance_to(index.min(self.consensus.commit_index()));
+        }
+        position.store_if_due(&mut self.local, &self.consensus, &mut self.writes);
+    }
+
     /// Takes a snapshot if one is due: by entry count, size or time, because a member needs one, or on
     /// request.
     pub(crate) fn consider_snapshot(&mut self) {

@@ -84,13 +84,16 @@ impl Core {
                 let matched = leads.then(|| self.consensus.progress(m.id).map(|p| p.matched)).flatten();
                 let info = self.peers.info(m.id);
                 let connected = info.is_some_and(|s| s.connected);
+                let refused = self.peers.refusal(m.id).filter(|_| !connected).cloned();
+                let connection_error = self.connection_errors.get(&m.id).filter(|_| !connected && refused.is_none());
                 let status = PeerStatus {
                     addr: m.addr.clone(),
                     match_index: matched,
                     lag: matched.map(|i| last.saturating_sub(i)),
                     connected,
                     last_seen: info.map(|s| self.local.now.saturating_sub(s.at) as f64 / 1e6),
-                    refused: self.peers.refusal(m.id).filter(|_| !connected).cloned(),
+                    refused,
+                    connection_error: connection_error.cloned(),
                     release: info.map(|info| info.release.clone()).filter(|release| !release.is_empty()),
                 };
                 (m.id, status)

@@ -102,6 +102,7 @@ impl Core {
                 self.failover.campaign(self.local.now, &mut self.consensus);
             }
             self.note_role();
+            self.update_archive_position();
             // Reports precede raft's messages, because a leader reads them when it handles a response.
             if std::mem::take(&mut self.are_reports_due) {
                 self.send_reports();
@@ -140,6 +141,7 @@ impl Core {
             }
             self.run_prepare_step();
             self.advance_stop();
+            self.sealed_members.update(&self.local, &mut self.consensus, &self.peers);
             if self.has_urgent_reports() {
                 self.send_reports();
             }

@@ -616,6 +616,7 @@ mod tests {
             cluster_id: String::new(),
             incarnation: None,
             past: Default::default(),
+            archive_position: 0,
         };
         let state = LogState {
             identity,

@@ -45,6 +45,7 @@ fn joining_within(timeout: Timeout) -> Core {
         incarnation: None,
         cluster_id: "c".into(),
         past: Default::default(),
+        archive_position: 0,
     };
     let mut core = Core::new(CoreOptions { initial: BTreeMap::new(), ..options(log) }).unwrap();
     core.become_member(JOIN, &ticket(), timeout);

@@ -38,6 +38,7 @@ fn joined(known_digest: u64) -> Core {
         incarnation,
         cluster_id: "ours".into(),
         past: Default::default(),
+        archive_position: 0,
     };
     Core::new(CoreOptions { initial: BTreeMap::new(), ..options(log) }).unwrap()
 }

@@ -61,9 +61,10 @@ impl PeerTable {
         report: MemberReport,
     ) {
         // The other fields change all the time, and only a leader reads them.
+        let for_all = |report: &MemberReport| (report.is_stopping, report.released_start, report.archive_position);
         let is_news = |last: &MemberReport| match to == consensus.leader_id() {
             true => *last != report,
-            false => (last.is_stopping, last.released_start) != (report.is_stopping, report.released_start),
+            false => for_all(last) != for_all(&report),
         };
         let is_due = self.reports.sent.get(&to).is_none_or(|(last, at)| is_news(last) || !local.is_recent(*at));
         if is_due && self.is_connected(to) && self.listens_to(local, consensus, to) {

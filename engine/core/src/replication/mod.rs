@@ -5,3 +5,4 @@ pub(super) mod commit_coalescer;
 mod commit_coalescer_tests;
 pub(super) mod fetches;
 pub(super) mod pending_writes;
+pub(crate) mod sealed_members;

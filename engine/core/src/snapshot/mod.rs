@@ -1,6 +1,7 @@
 //! Snapshots: when one is taken, what it contains, and how much of the log can be
 //! compacted afterwards (S6 snapshot before log, S13 members at their index, S19 snapshot pace).
 
+mod archive_position;
 pub(crate) mod catch_up;
 mod cheaper_catch_up;
 mod disk;
@@ -33,6 +34,7 @@ use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::{MachineRequest, Outcome};
 use crate::types::request::{Reply, SnapshotInfo};
 use crate::types::status::Event;
+use archive_position::ArchivePosition;
 use catch_up::CatchUpBackups;
 use cheaper_catch_up::CheaperCatchUp;
 use disk::takes_snapshots;
@@ -130,6 +132,7 @@ pub(crate) struct Snapshots {
     retries: SendRetries,
     /// See [`crate::Core::archived_index`].
     pub archived_index: Option<u64>,
+    pub archive_position: ArchivePosition,
     /// A fully received snapshot that is being passed to raft, with its client session table.
     received: Option<(Arc<SnapshotMeta>, Sessions)>,
     /// The received snapshot that the log is about to reference, as (index, client session table).
@@ -194,7 +197,12 @@ impl Snapshots {
         let (log, snapshot_index) = (consensus.log(), consensus.snapshot_index());
         let bytes = log.bytes_after(snapshot_index).saturating_sub(log.bytes_after(local.core_applied));
         let overhead = local.core_applied.saturating_sub(snapshot_index).saturating_mul(ENTRY_OVERHEAD_BYTES);
-        Snapshots { bytes_since: bytes.saturating_sub(overhead), taken_at: local.now, ..Snapshots::default() }
+        Snapshots {
+            bytes_since: bytes.saturating_sub(overhead),
+            taken_at: local.now,
+            archive_position: ArchivePosition::stored(local),
+            ..Snapshots::default()
+        }
     }
 
     pub fn keep_log_for_restart(&mut self) {
@@ -409,9 +417,10 @@ impl Snapshots {
     /// Returns the last entry that the log drops for this snapshot.
     fn compaction_index(&self, local: &Local, consensus: &Consensus, meta: &SnapshotMeta, is_requested: bool) -> u64 {
         let log = consensus.log();
+        let compacts_early = is_requested && !self.is_stopping && !self.archive_position.needs_log(consensus);
         let by_entries = match local.config.trailing_entries {
             _ if self.out_of_room => meta.index,
-            DEFAULT_TRAILING_ENTRIES if is_requested && !self.is_stopping => {
+            DEFAULT_TRAILING_ENTRIES if compacts_early => {
                 // A log that is smaller than the snapshot is still the cheaper way to catch up (S43, cheaper catch-up).
                 meta.index.saturating_sub(REQUESTED_TRAILING_ENTRIES).min(log.index_before_bytes(meta.size))
             }

@@ -19,7 +19,7 @@ pub struct MemberReport {
     /// Whether it was asked to step down, and has not led since.
     #[prost(bool, tag = "6")]
     pub has_stepped_down: bool,
-    /// Whether a caller or an archiver on the sender waits for entries, which a snapshot would skip.
+    /// Whether a caller on the sender or an archiver needs entries that a snapshot would skip.
     #[prost(bool, tag = "7")]
     pub needs_entries: bool,
     #[prost(bool, tag = "8")]
@@ -27,4 +27,13 @@ pub struct MemberReport {
     /// From a leader: the start number of the receiver if that is stopping and no longer needed, and otherwise 0.
     #[prost(uint64, tag = "9")]
     pub released_start: u64,
+    /// The highest index that any archiver is known to have read, or 0.
+    #[prost(uint64, tag = "10")]
+    pub archive_position: u64,
+    /// The first command that the sender's sealed log has dropped, or 0.
+    #[prost(uint64, tag = "11")]
+    pub dropped_index: u64,
+    /// The term of the leader that sent that command.
+    #[prost(uint64, tag = "12")]
+    pub dropped_in_term: u64,
 }

@@ -34,6 +34,10 @@ pub struct PeerStatus {
     /// The reason why the two nodes do not listen to each other, and what to do about it. `None` if
     /// they are connected, or merely cannot reach each other.
     pub refused: Option<String>,
+    /// Why the last attempt to connect to the peer failed. `None` if it is connected or `refused`, or if nothing
+    /// listens at its address, as when it is stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection_error: Option<String>,
     /// The version of the library that the peer last announced. `None` if it has announced none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,

@@ -22,6 +22,8 @@ const LONG: Duration = Duration::from_secs(600);
 const STILL: Duration = Duration::from_secs(3600);
 /// After this many seconds of silence, a disconnect is reported as a timeout instead of a closed connection.
 const SILENT: f64 = 2.0;
+/// In a container network, even a name that does not resolve can mean a stopped node.
+const CONNECTION_ADVICE: &str = "check the address and the network, and that the node is running";
 
 /// The connection to one member.
 #[derive(Default)]
@@ -32,6 +34,8 @@ struct Link {
     known: bool,
     /// Whether it has been reported as unreachable.
     gone: bool,
+    /// Whether a connection error has been logged during this outage.
+    has_logged_error: bool,
     /// The downtime at which the next warning is logged.
     long: Duration,
 }
@@ -76,18 +80,28 @@ impl Outages {
                 } else if !link.known {
                     said.push((Level::Info, format!("node {id} ({}) is connected", peer.addr)));
                 }
-                *link = Link { last: self.now, known: true, gone: false, long: LONG };
+                *link = Link { last: self.now, known: true, long: LONG, ..Link::default() };
                 continue;
             }
             let away = self.now.saturating_sub(link.last);
             let patience = if link.known { BLINK } else { START };
             if !link.gone && away >= patience {
                 link.gone = true;
-                let reason = if link.known { reason(status, *id, peer) } else { "it has not connected yet".into() };
+                let reason = if link.known {
+                    reason(status, *id, peer)
+                } else {
+                    peer.connection_error.clone().unwrap_or_else(|| "it has not connected yet".into())
+                };
                 if link.known {
                     said.push((Level::Warning, format!("node {id} ({}) is unreachable: {reason}", peer.addr)));
                 }
                 self.events.push(Event::MemberUnreachable { node_id: *id, addr: peer.addr.clone(), reason });
+            }
+            if away >= START && !link.has_logged_error {
+                if let Some(failure) = connection_failure(*id, peer) {
+                    link.has_logged_error = true;
+                    said.push((Level::Warning, format!("{failure}; {CONNECTION_ADVICE}")));
+                }
             }
             // Only the leader logs this: other nodes would repeat it, and the remedy needs a leader.
             if status.role == Role::Leader && status.voters.contains(id) && away >= link.long {
@@ -130,8 +144,7 @@ impl Outages {
         }
         lost.told = true;
         lost.next = now.saturating_add(now.saturating_sub(lost.since).clamp(AGAIN.0, AGAIN.1));
-        let advice =
-            if new { "" } else { ". Start them; if their data is permanently lost, see raftify_cli recover --help" };
+        let advice = majority_advice(status);
         Some((
             Level::Error,
             format!(
@@ -139,6 +152,28 @@ impl Outages {
                 missing.join(", ")
             ),
         ))
+    }
+}
+
+fn connection_failure(id: NodeId, peer: &PeerStatus) -> Option<String> {
+    peer.connection_error.as_ref().map(|error| format!("cannot connect to node {id} ({error})"))
+}
+
+/// Returns the end of the message about a missing majority. It suggests a recovery only if the voters seem to be
+/// stopped, because recovering beside running ones would create a second cluster.
+fn majority_advice(status: &Status) -> String {
+    let voters = || status.peers.iter().filter(|(id, _)| status.voters.contains(id));
+    let failures: Vec<String> = voters().filter_map(|(id, peer)| connection_failure(*id, peer)).collect();
+    let rejection = voters().find_map(|(id, peer)| Some((id, peer.refused.as_ref()?)));
+
+    if !failures.is_empty() {
+        format!("; {}; {CONNECTION_ADVICE}", failures.join("; "))
+    } else if status.role == Role::Waiting {
+        String::new()
+    } else if let Some((id, reason)) = rejection {
+        format!("; the handshake with node {id} failed: {reason}")
+    } else {
+        ". Start them; if their data is permanently lost, see raftify_cli recover --help".into()
     }
 }
 
@@ -193,6 +228,7 @@ mod tests {
             connected: connected.contains(&id),
             last_seen: Some(0.1),
             refused: None,
+            connection_error: None,
             release: None,
         };
         Status {
@@ -300,6 +336,31 @@ mod tests {
         let barred = Status { error: Some("a cluster already exists".into()), ..status(Role::Waiting, 4, &[]) };
         for nobody_waits in [removed, joining, barred, status(Role::Leader, 1, &[])] {
             assert!(lines(&mut Outages::default(), 60, &nobody_waits).is_empty());
+        }
+    }
+
+    #[test]
+    fn a_connection_error_is_logged_once_per_outage() {
+        let mut outages = Outages::default();
+        let mut failing = status(Role::Follower, 3, &[2]);
+        failing.peers.get_mut(&3).unwrap().connection_error = Some("n:3: unknown name".into());
+        for _ in 0..2 {
+            let logged = texts(lines(&mut outages, 60, &failing));
+            assert_eq!(logged[1..], [format!("cannot connect to node 3 (n:3: unknown name); {CONNECTION_ADVICE}")]);
+            lines(&mut outages, 1, &status(Role::Follower, 3, &[2, 3]));
+        }
+    }
+
+    #[test]
+    fn no_recovery_is_suggested_while_a_missing_voter_may_be_running() {
+        let causes: [fn(&mut PeerStatus); 2] =
+            [|peer| peer.connection_error = Some("the cause".into()), |peer| peer.refused = Some("the cause".into())];
+        for set_cause in causes {
+            let mut alone = status(Role::Candidate, 3, &[]);
+            set_cause(alone.peers.get_mut(&3).unwrap());
+            let text = texts(lines(&mut Outages::default(), 30, &alone)).pop().unwrap();
+            assert!(text.starts_with("no majority") && text.contains("the cause"), "{text}");
+            assert!(!text.contains("recover"), "{text}");
         }
     }
 

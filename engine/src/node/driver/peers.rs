@@ -19,7 +19,9 @@ use crate::node::inbox::Input;
 use crate::node::threads::Work;
 use crate::request::{Token, FIRST_INTERNAL_TOKEN};
 use crate::snapshots::wire_header;
-use crate::transport::{decode_message, encode_entries, Encoded, Incoming, Lane, Outgoing, OutgoingKind, Permit};
+use crate::transport::{
+    decode_message, encode_entries, Encoded, Incoming, Lane, Outgoing, OutgoingKind, Permit, Unreachable,
+};
 use crate::wire::{Hello, Item, ItemBody, SnapshotHeader, Verdict, Welcome};
 
 /// Whether another voter is connected that could become leader. If a whole cluster closes at once,
@@ -86,6 +88,7 @@ impl Driver {
                 }
                 let both = lanes.len() == Lane::ALL.len();
                 self.distrust.remove(&peer);
+                self.core.connection_errors.remove(&peer);
                 self.core.connected(peer, both);
                 self.status_due = true;
                 self.log(slog::Level::Debug, "transport", || format!("the lane {lane:?} to node {peer} is up"));
@@ -100,6 +103,7 @@ impl Driver {
                 });
             }
             Incoming::DialFailed { peer, lane, why } => {
+                self.note_connection_error(peer, &why);
                 // A certificate error will not fix itself, so log a warning, but only when the reason changes.
                 let news = why.code == ErrorCode::Tls && self.distrust.get(&peer) != Some(&why.reason);
                 let level = if news { slog::Level::Warning } else { slog::Level::Debug };
@@ -168,6 +172,16 @@ impl Driver {
                 let timeout = self.timeout(timeout, self.default_timeout(&request));
                 self.core.submit(token, request, timeout);
             }
+        }
+    }
+
+    /// Keeps the reason of a failed attempt for the status, unless the peer is merely stopped or has answered.
+    fn note_connection_error(&mut self, peer: NodeId, why: &Unreachable) {
+        let is_member = self.core.cluster().member(peer).is_some();
+        if why.refused || why.code == ErrorCode::Membership || !is_member {
+            self.core.connection_errors.remove(&peer);
+        } else if why.code != ErrorCode::Closed {
+            self.core.connection_errors.insert(peer, why.reason.clone());
         }
     }
 

@@ -165,18 +165,18 @@ pub async fn keep_dialling(
         let begun = Instant::now();
         let end = tokio::select! {
             why = session(&local, peer, lane, &addr, &slot) => Some(why),
-            changed = target.changed() => changed.is_ok().then(|| "reconnecting on request".into()),
+            changed = target.changed() => changed.is_ok().then(|| Unreachable::cancelled("reconnecting on request")),
             () = dialled_while_connecting(&slot, &redial) => {
                 // A connection attempt to a partitioned host may be stuck in TCP retransmission timers, even though
                 // the peer is reachable again.
-                finish(&shared, peer, lane, &slot, "the peer is up: reconnecting".into());
+                finish(&shared, peer, lane, &slot, Unreachable::cancelled("the peer is up: reconnecting"));
                 backoff = Backoff::new();
                 continue;
             }
             _ = stop.wait_for(|stop| *stop) => None,
         };
         let (over, refused) = (end.is_none(), end.as_ref().is_some_and(|why| why.refused));
-        let connected = finish(&shared, peer, lane, &slot, end.unwrap_or_else(|| "closing".into()));
+        let connected = finish(&shared, peer, lane, &slot, end.unwrap_or_else(|| Unreachable::cancelled("closing")));
         if over {
             return;
         }
@@ -269,7 +269,7 @@ async fn greet_and_send(local: &Local, peer: NodeId, lane: Lane, addr: &str, slo
     let mut answers = open(channel, PEER, body, config.hello_timeout).await?;
     let welcome = next(&mut answers, config.hello_timeout.saturating_mul(2)).await?;
     let welcome = limits::decode::<Welcome>(&welcome).map_err(|e| of_status(&e))?;
-    agree(shared, peer, welcome).await?;
+    agree(shared, peer, welcome).await.map_err(Unreachable::rejected)?;
     queue.open();
     let _ = shared.incoming.send(Incoming::Connected { peer, lane });
     loop {

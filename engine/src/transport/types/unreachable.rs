@@ -4,6 +4,8 @@ use crate::error::ErrorCode;
 
 /// Why a node is unreachable, or is not the intended node. The code is `Tls`, `ClusterMismatch` or
 /// `ConnectionFailed`. No request was sent.
+///
+/// Between nodes, it can also be `Membership` after a rejected handshake, or `Closed` if this node gave up the attempt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Unreachable {
@@ -12,6 +14,16 @@ pub struct Unreachable {
     /// Whether the host refused the TCP connection, as it does when no process listens on the port. If it has several
     /// addresses, the one that accepted the last connection decides.
     pub refused: bool,
+}
+
+impl Unreachable {
+    pub(crate) fn rejected(reason: String) -> Self {
+        Unreachable { code: ErrorCode::Membership, reason, refused: false }
+    }
+
+    pub(crate) fn cancelled(reason: &str) -> Self {
+        Unreachable { code: ErrorCode::Closed, reason: reason.to_owned(), refused: false }
+    }
 }
 
 impl From<String> for Unreachable {

@@ -43,7 +43,15 @@ fn chance(n: u64) -> u64 {
 /// Returns the core of a leader that has applied all of its initial entries, and its time.
 fn leader() -> (Core, u64) {
     let founders = BTreeMap::from([(1, "h:1".to_owned())]);
-    let identity = Identity { node_id: 1, directory: Uid(1), digest: 1, incarnation: None, cluster_id: String::new(), past: Default::default() };
+    let identity = Identity {
+        node_id: 1,
+        directory: Uid(1),
+        digest: 1,
+        incarnation: None,
+        cluster_id: String::new(),
+        past: Default::default(),
+        archive_position: 0,
+    };
     let (hard_state, cluster, snapshot) = new_log(&ClusterState::founding(&founders));
     let log = LogState {
         identity,
