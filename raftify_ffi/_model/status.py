@@ -50,6 +50,9 @@ class PeerStatus:
     refused: str | None = None
     #: The release of this package that the member runs. None if it has not connected yet, or is too old to report it.
     release: str | None = None
+    #: Why this node cannot connect to the member, such as a name that does not resolve. None if the
+    #: member is connected or `refused`, or if nothing listens at its address, as when it is stopped.
+    connection_error: str | None = None
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from .._errors import Closed, RaftError
+from .._errors import Closed, FormatTooNew, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode, NodeRequest
 from .._model.status import Role
@@ -33,7 +33,9 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float)
         failure = failure or snapshot_failure
 
     was_stopped_immediately = isinstance(failure, Closed)
-    if failure is not None and not was_stopped_immediately:
+    if isinstance(failure, FormatTooNew):
+        NodeLog(node.node_id).warning("stopping without applying the whole log: %s", failure)
+    elif failure is not None and not was_stopped_immediately:
         text = (
             "stopping without a snapshot of the whole log (shutdown_snapshot_timeout allowed %g s): %s. The next start "
             "replays the rest, so start this node with the same code, and stop it again before you change a command"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from .._model.status import Role, Status
+from .._model.status import PeerStatus, Role, Status
 
 
 def awaited(status: Status, nodes: Mapping[int, str]) -> str:
@@ -37,13 +37,30 @@ def awaited(status: Status, nodes: Mapping[int, str]) -> str:
     if status.leader_id is not None:
         return f"{name} is applying the entries that were committed before it started"
     if len(status.voters) - len(missing) < majority:
-        return f"{name} is waiting for a majority, {majority} of {len(status.voters)} voters; start {_either(missing)}"
+        advice = _advice_for_missing(others)
+        return f"{name} is waiting for a majority, {majority} of {len(status.voters)} voters; {advice}"
     if missing and status.role is Role.WAITING:
         return (
             f"{name} has a majority, and is waiting a few seconds for {_either(missing)} before it bootstraps the "
             "cluster"
         )
     return f"{name} is waiting for a leader to be elected"
+
+
+def _advice_for_missing(voters: Mapping[int, PeerStatus]) -> str:
+    """Tells the voters that are stopped from those that may be running."""
+    stopped = []
+    failures = []
+    for node_id, peer in voters.items():
+        if peer.connection_error:
+            failures.append(f"cannot connect to node {node_id} ({peer.connection_error})")
+        elif not peer.connected:
+            stopped.append(f"node {node_id} at {peer.addr}")
+
+    advice = [f"start {_either(stopped)}"] if stopped else []
+    if failures:
+        advice += [*failures, "check the address and the network, and that the node is running"]
+    return "; ".join(advice)
 
 
 def _either(names: list[str]) -> str:

@@ -196,6 +196,11 @@ async def _learner_advice(client: RaftServiceClient, node_id: int, timeout: floa
         peer = (await client.status(timeout=timeout)).peers.get(node_id)
         if peer is not None and peer.refused:
             return peer.refused
+        if peer is not None and peer.connection_error:
+            return (
+                f"the cluster cannot connect to it ({peer.connection_error}). Check the address "
+                "and the network; it becomes a voter automatically once it has caught up"
+            )
     return "it becomes a voter automatically once it is running and has caught up"
 
 

@@ -90,6 +90,17 @@ class View:
                     found.setdefault(int(key), reason if reason.startswith(f"node {key} ") else f"node {key}: {reason}")
         return found
 
+    def _connection_errors(self) -> list[str]:
+        """Returns why nodes cannot connect to members that are known to be running."""
+        running = {status["node_id"] for status in self.statuses if status["role"] != "stopped"}
+        return [
+            f"node {key} is running, but node {status['node_id']} cannot connect to it "
+            f"({peer['connection_error']}); check the address and the network"
+            for status in self.statuses
+            for key, peer in (status.get("peers") or {}).items()
+            if peer.get("connection_error") and int(key) in running
+        ]
+
     def held_up(self) -> str:
         """Returns the members that block activation of the next state machine version, or an empty string if no
         version is pending."""
@@ -298,6 +309,7 @@ class View:
             # they count as answering.
             answering = voters & {s["node_id"] for s in self.statuses if s["role"] != "stopped"}
             counted = f"{len(answering)}/{len(voters)} voters answer"
+            wrong += self._connection_errors()
             return Verdict(False, f"no leader in term {newest['term']}, so calls wait or fail; {counted}", wrong)
         if len(up) < majority:
             return Verdict(False, f"{counted}: no majority, nothing can be committed", wrong)
@@ -313,6 +325,7 @@ class View:
         expired, expiring = self.certificates()
         wrong += expired
         if wrong or len(up) < len(voters):
+            wrong += self._connection_errors()
             if spare >= 0:  # a full state or an alarm of the store may stop writes
                 counted += f"; the cluster still serves {'reads' if self.is_full() or self._alarms() else 'requests'}"
             return Verdict(False, counted, [*wrong, *expiring, *filter(None, [self.clock_warning()])])

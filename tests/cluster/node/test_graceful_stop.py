@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import Closed, Replicated, command
 
@@ -33,3 +33,45 @@ async def test_a_node_warns_if_no_majority_has_confirmed_its_last_command(raft_c
         await call
     assert "stopping without a snapshot of the whole log" in caplog.text
     assert "no majority has confirmed its log" in caplog.text
+
+
+def release(version):
+    class Versioned(Replicated, version=version):
+        value: int = 0
+
+        @command
+        def add(self) -> None:
+            self.value += 1
+
+        if version == 2:
+
+            @command(since=2)
+            def reset(self) -> None:
+                self.value = 0
+
+    return Versioned
+
+
+@pytest.mark.parametrize("has_final_snapshot", [True, False])
+async def test_a_node_that_was_rolled_back_too_far_stops_and_names_the_version(
+    raft_cluster, caplog, has_final_snapshot
+):
+    deployed = release(1)
+    cluster = await raft_cluster(lambda: deployed(), nodes=1, shutdown_snapshot_timeout=10 * TIMEOUT)
+    node = cluster[1]
+    deployed = release(2)
+    await node.restart()
+    await node.raft.set_version(2)
+    await node.raft.call(deployed.add)
+    await (node.stop() if has_final_snapshot else node.kill())
+
+    deployed = release(1)
+    await node.start(settle=False)
+    await until(lambda: node.raft.status.error)
+    await asyncio.wait_for(node.stop(), TIMEOUT)
+    assert "stopping without applying the whole log: version 2" in caplog.text
+    assert "the same code" not in caplog.text
+
+    deployed = release(2)
+    await node.start()
+    assert node.raft.store.value == 1

@@ -1,14 +1,17 @@
-"""The events for a member that becomes unreachable, and that returns."""
+"""What a node reports about a member that becomes unreachable, and that returns."""
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
-from harness import LoopCluster
-from polling import TIMEOUT
+import pytest
+from cli_runner import raftify_cli
+from harness import LoopCluster, free_addrs, quick_config
+from polling import TIMEOUT, until
 from stores import KeyValue
 
-from raftify_ffi import MemberReachable, MemberUnreachable
+from raftify_ffi import MemberReachable, MemberUnreachable, NoLeader, Raft
 
 
 async def next_change(events, node_id: int) -> MemberReachable | MemberUnreachable:
@@ -44,3 +47,22 @@ async def test_both_sides_of_a_partition_report_it(tmp_path: Path) -> None:
                 assert isinstance(await next_change(*view), MemberUnreachable)
         for view in views:
             assert isinstance(await next_change(*view), MemberReachable)
+
+
+async def test_a_name_that_does_not_resolve_is_not_reported_as_a_stopped_node(tmp_path: Path) -> None:
+    own, running, stopped = free_addrs(3)
+    # The label is too long for DNS, so no query leaves the machine.
+    peers = {1: own, 2: f"{'x' * 64}.invalid:7002", 3: stopped}
+    async with (
+        Raft.build(1, own, KeyValue(), quick_config(tmp_path), peers) as raft,
+        Raft.build(2, peers[2], KeyValue(), quick_config(tmp_path, listen_addr=running), peers),
+    ):
+        await until(lambda: "lookup" in (raft.status.peers[2].connection_error or ""))
+        assert raft.status.peers[3].connection_error is None
+
+        with pytest.raises(NoLeader, match=f"start node 3 at {stopped}; cannot connect to node 2 .*lookup"):
+            await raft.wait_for(leader=True, timeout=0.01)
+
+        words = "status", f"{own},{running}", "-o", "table"
+        status = await asyncio.to_thread(raftify_cli, tmp_path, *words)
+        assert "node 2 is running, but node 1 cannot connect to it" in status.stdout
