@@ -14,7 +14,9 @@ from __future__ import annotations
 import _thread
 import asyncio
 import operator
+import re
 import sys
+import traceback
 import warnings
 from contextvars import ContextVar
 from typing import Any, Final
@@ -61,17 +63,27 @@ class GlobalSettings(Struct, frozen=True, eq=False):
         )
 
     def may_raise(self, warning: Warning) -> bool:
-        """Returns whether the filters turn this warning into an error, at least in some modules."""
+        """Returns whether the filters turn this warning into an error, in any module of its traceback."""
+        frames = traceback.walk_tb(warning.__traceback__)
+        modules = {str(frame.f_globals.get("__name__")) for frame, _ in frames}
+
         for action, message, category, module, line in self.warning_filters:
             if not isinstance(warning, category):
                 continue
-            if message is not None and not message.match(str(warning)):
+            if message is not None and not _matches(message, str(warning)):
+                continue
+            if module is not None and not any(_matches(module, name) for name in modules):
                 continue
             if action == "error":
                 return True
             if module is None and not line:
                 return False
         return False
+
+
+def _matches(pattern: re.Pattern[str] | str, text: str) -> bool:
+    """Python's default filters contain plain strings."""
+    return pattern == text if isinstance(pattern, str) else bool(pattern.match(text))
 
 
 class SettingsTracker:

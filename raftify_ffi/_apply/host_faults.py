@@ -53,6 +53,7 @@ _SHUTDOWN_MESSAGES: Final = (
     "Executor shutdown has been called",
 )
 _CLOSED_EXECUTOR_MESSAGE: Final = "cannot schedule new futures after shutdown"
+_WORKER_MODULE: Final = "concurrent.futures.thread"
 _CLOSED_RESOURCE_ENDINGS: Final = ("closed file", "closed shelf", "closed database", "Pool not running")
 
 #: The classes of all errors that are recognized here, apart from warnings and broken executors.
@@ -147,11 +148,15 @@ def _is_interpreter_exiting() -> bool:
 
 
 def _is_from_default_executor(error: BaseException) -> bool:
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    *callers, submit = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     executor = getattr(asyncio._get_running_loop(), "_default_executor", None)
-    if executor is None:  # uvloop does not expose it
-        return any(frame.f_code is asyncio.to_thread.__code__ for frame in frames)
-    return frames[-1].f_locals.get("self") is executor
+    if executor is not None:
+        return submit.f_locals.get("self") is executor
+
+    # uvloop does not expose it. If a worker has run the function, the error is about another executor.
+    uses_to_thread = any(frame.f_code is asyncio.to_thread.__code__ for frame in callers)
+    has_reached_worker = any(frame.f_globals.get("__name__") == _WORKER_MODULE for frame in callers)
+    return uses_to_thread and not has_reached_worker
 
 
 def _setting_remedy(error: BaseException) -> str | None:

@@ -161,9 +161,9 @@ def changed(read, write, value):
 
 
 @contextmanager
-def warnings_as_errors():
+def warnings_as_errors(module=""):
     with warnings.catch_warnings():
-        warnings.simplefilter("error", UserWarning)
+        warnings.filterwarnings("error", category=UserWarning, module=module)
         yield
 
 
@@ -195,6 +195,7 @@ few_digits = partial(changed, sys.get_int_max_str_digits, sys.set_int_max_str_di
     ("action", "change", "remedy"),
     [
         ("warn", warnings_as_errors, "warnings into errors"),
+        ("warn", partial(warnings_as_errors, __name__), "warnings into errors"),
         ("ignore other warnings, warn", warnings_as_errors, "warnings into errors"),
         ("recurse", low_recursion_limit, "lowering the recursion limit"),
         ("format", few_digits, "an integer's digits"),
@@ -285,6 +286,20 @@ async def test_a_setting_that_a_command_changes_on_a_thread_rejects_it(tmp_path)
                 await raft.propose(b"x")
 
 
+async def test_a_new_filter_for_another_module_does_not_stop_the_node(tmp_path):
+    with lenient_settings():
+        async with one_node(tmp_path, Calling(warn_strictly)) as raft:
+            with warnings_as_errors("another_library"), pytest.raises(ApplyError):
+                await raft.propose(b"x")
+
+
+async def test_an_old_filter_for_another_module_does_not_hide_a_fault(tmp_path):
+    with lenient_settings(), warnings_as_errors("another_library"):
+        async with one_node(tmp_path, Calling(ACTIONS["warn"])) as raft:
+            with warnings_as_errors(), pytest.raises(MachineFailed, match="warnings into errors"):
+                await raft.propose(b"x")
+
+
 async def test_a_setting_that_a_restore_changes_rejects_a_command(tmp_path):
     (addr,) = free_addrs(1)
     async with one_node(tmp_path, Calling(bytes), addr=addr) as raft:
@@ -371,6 +386,28 @@ async def test_a_default_executor_that_has_shut_down_stops_the_node(tmp_path, cl
             executor.shutdown()
         with pytest.raises(MachineFailed, match="close the node before"):
             await raft.propose(b"x")
+
+
+def test_a_hidden_default_executor_is_distinguished_from_the_stores_executor(tmp_path):
+    default, own = ThreadPoolExecutor(), ThreadPoolExecutor()
+    own.shutdown()
+
+    class LikeUvloop(asyncio.SelectorEventLoop):
+        def run_in_executor(self, executor, function, *arguments):
+            return super().run_in_executor(executor or default, function, *arguments)
+
+    async def propose():
+        store = Calling(partial(asyncio.to_thread, own.submit, int))
+        async with one_node(tmp_path, store) as raft:
+            with pytest.raises(ApplyError, match="after shutdown"):
+                await raft.propose(b"x")
+
+            default.shutdown()
+            with pytest.raises(MachineFailed, match="close the node before"):
+                await raft.propose(b"x")
+
+    with default, closing(LikeUvloop()) as loop:
+        loop.run_until_complete(propose())
 
 
 def test_a_future_of_another_event_loop_stops_the_node(tmp_path):
