@@ -89,6 +89,8 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
+    # The future may hold an error, whose traceback holds both frames. So neither keeps the future.
+    unresolved = [future]
 
     def body() -> None:
         value: Any = None
@@ -98,7 +100,7 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
         except BaseException as raised:
             error = raised
         try:
-            tell(loop, resolve, future, value, error)
+            tell(loop, resolve, unresolved.pop(), value, error)
         finally:
             error = None  # the traceback of the exception holds this frame
             then()
@@ -106,7 +108,10 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
     # A blocking node is closed at exit, when Python 3.12 starts no more threads.
     start = start_daemon if threading.main_thread().is_alive() else start_daemon_or_run
     start(body, "raftify-call")
-    return await future
+    try:
+        return await future
+    finally:
+        del future
 
 
 def start_daemon(body: Callable[[], object], name: str, *, awaited: bool = True, real: bool = False) -> Thread:

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Raw, msgpack
 
-from ..._errors import Refused
+from ..._errors import Refused, plain_copy
 from ..errors import Rollback, failed_statement, may_replay, rollback_message, rollback_reason, sql_error, was_lost
 from ..format import Action, Begin, Counters
 from .attempts import Attempt
@@ -101,7 +101,8 @@ class Journal:
                     return False
                 if rollback_reason(error) is not None:  # an operator has ended it
                     raise
-                outcome, cause = digest_of_error(error), error
+                outcome = digest_of_error(error)
+                cause = plain_copy(error)  # without the traceback, which holds this frame
             if outcome != digest or not attempt.is_open:
                 raise not_replayed(loss, f"call {number} of {len(steps)} had a different result") from cause
             totals.append(attempt.counters and attempt.counters.total_changes)

@@ -114,6 +114,8 @@ class LocalQueries:
         except _FAILURES as error:
             _report(node, barrier, error)
             return None
+        finally:
+            del running  # it holds the error, whose traceback holds this frame
         self.queries += result is not None
         return result
 

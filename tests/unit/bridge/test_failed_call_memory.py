@@ -10,7 +10,7 @@ import weakref
 from contextlib import asynccontextmanager, closing
 
 import pytest
-from harness import one_node, quick_config
+from harness import free_addrs, one_node, quick_config
 from polling import eventually, until
 from stores import KeyValue
 
@@ -30,6 +30,7 @@ from raftify_ffi import (
     kit,
     query,
 )
+from raftify_ffi._sql.local import queries as local_queries
 
 MAX_SIZE = 1 << 16
 TOO_LARGE = bytes(2 * MAX_SIZE)
@@ -228,3 +229,25 @@ def test_sql_calls_are_freed(tmp_path):
 
         with db.begin():
             check_blocking(errors, lambda: db.execute("INSERT INTO t VALUES (1)", timeout=0.1))
+
+
+def test_a_slow_local_read_that_fails_is_freed(tmp_path, monkeypatch):
+    class SlowQuery(local_queries._SlowQuery):
+        def all_rows(self, reader):
+            started.append(weakref.ref(self))
+            return super().all_rows(reader)
+
+    started = []
+    monkeypatch.setattr(local_queries, "BARRIER_TIMEOUT_S", 60.0)
+    monkeypatch.setattr(local_queries, "_SlowQuery", SlowQuery)
+    monkeypatch.setattr(local_queries, "_quick_rows", lambda *_: None)
+    (addr,) = free_addrs(1)
+    store = kit.SqliteStore(tmp_path / "data.db")
+    with (
+        Raft.build_blocking(1, addr, store, quick_config(tmp_path)) as raft,
+        closing(dbapi.connect(f"raftify://{raft.addr}?local={raft.addr}")) as connection,
+    ):
+        kit.SqliteStore.on(raft).execute("CREATE TABLE t (a)")
+        check_blocking(dbapi.OperationalError, connection.execute, "SELECT abs(?)", [-(1 << 63)])
+        assert started
+        eventually("the query is freed", lambda: not any(query() for query in started))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
+import weakref
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
@@ -65,6 +67,22 @@ async def test_a_replay_repeats_savepoints_and_failed_statements(site: Site) -> 
         assert await tx.query("SELECT id FROM t") == [(1,), (2,), (3,)]
         await site.lose()
     assert await site.db.query("SELECT id, v = 'not seen' FROM t") == [(1, 1), (2, 0), (3, 0)]
+
+
+async def test_a_replay_of_a_failed_statement_is_freed_without_a_collection(site: Site) -> None:
+    gc.disable()
+    try:
+        async with site.db.begin() as tx:
+            with contextlib.suppress(Refused):
+                await tx.execute("INSERT INTO t VALUES (1, 0)")
+            await site.lose()
+            await tx.execute("INSERT INTO t VALUES (2, 0)")
+
+        journal = weakref.ref(tx._journal)
+        del tx
+        await until(lambda: journal() is None)
+    finally:
+        gc.enable()
 
 
 async def test_a_replay_ends_at_the_first_different_result(site: Site) -> None:
