@@ -2,7 +2,7 @@
 
 A blocking class opts in with a `MARKER` comment, which names its async class. The rest of the blocking class is then
 generated: one method for each public `async def` that is neither inherited nor written by hand above the comment. Each
-gets the signature and the summary of the async method, and calls it through `self._run`.
+gets the signature and the summary of the async method, and calls it through `self._run` (see `_runner`).
 """
 
 from __future__ import annotations
@@ -48,6 +48,9 @@ ASYNC_ONLY = {
         "prepare_member_bootstrap_ready": _RAFTIFY_PY,
     },
 }
+
+#: The runners for the methods of a node or a client that are not in their common protocol, `Endpoint`.
+_OWN_RUNNERS = {"Raft": "_run_on_node", "RaftServiceClient": "_run_on_client"}
 
 #: Arguments of these types contain the caller's code, which forwarding would move to the event loop's thread.
 _CALLER_CODE = re.compile(r"\b(Callable|Iterable|Iterator|Awaitable)\b")
@@ -118,12 +121,23 @@ def _method(owner: str, method: ast.AsyncFunctionDef) -> str:
     handle = re.findall("[A-Z][a-z]*", owner)[-1].lower()
     if handle in ("dict", "set") or handle in [node.arg for node in ast.walk(method.args) if isinstance(node, ast.arg)]:
         handle = "handle"
-    call = f'self._run("{name}()", lambda {handle}: {handle}.{name}({", ".join(_arguments(method.args))}))'
+    arguments = ", ".join(_arguments(method.args))
+    call = f'self.{_runner(owner, name)}("{name}()", lambda {handle}: {handle}.{name}({arguments}))'
     return (
         f"\n    def {name}({parameters}) -> {result}:\n"
         f'        """{docstring}"""\n'
         f"        {call if result == 'None' else f'return {call}'}\n"
     )
+
+
+def _runner(owner: str, name: str) -> str:
+    """Returns the method of the blocking class that runs this async method."""
+    if owner not in _OWN_RUNNERS:
+        return "_run"
+
+    endpoint = _find_class(PACKAGE / "_client" / "endpoint.py", "Endpoint")
+    common = {node.name for node in endpoint.body if isinstance(node, ast.AsyncFunctionDef)}
+    return "_run" if name in common else _OWN_RUNNERS[owner]
 
 
 def _arguments(parameters: ast.arguments) -> Iterator[str]:

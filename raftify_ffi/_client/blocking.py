@@ -30,6 +30,7 @@ from .._replicated.query_calls import question_of
 from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
 from .client_threads import ClientThreads
+from .endpoint import Endpoint
 
 T = TypeVar("T")
 
@@ -37,7 +38,7 @@ T = TypeVar("T")
 class Run(Protocol):
     """Runs one client call, and returns its result or raises its error. `what` names the call in messages."""
 
-    def __call__(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T: ...
+    def __call__(self, what: str, work: Callable[[Endpoint], Awaitable[T]]) -> T: ...
 
 
 class BlockingClient:
@@ -61,6 +62,15 @@ class BlockingClient:
         )
         self._shown = repr(template)
 
+    def _run_on_client(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+        """Like `_run`, for a call that `Raft` lacks. `BlockingRaft` overrides this."""
+
+        def with_client(endpoint: Endpoint) -> Awaitable[T]:
+            assert isinstance(endpoint, RaftServiceClient)
+            return work(endpoint)
+
+        return self._run(what, with_client)
+
     # ---- shutdown ------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
@@ -68,7 +78,7 @@ class BlockingClient:
         self._threads.close()
 
     def __enter__(self) -> BlockingClient:
-        self._run("connect_blocking()", lambda client: client.__aenter__())
+        self._run_on_client("connect_blocking()", lambda client: client.__aenter__())
         return self
 
     def __exit__(
@@ -115,7 +125,7 @@ class BlockingClient:
         """Replicates several commands, and returns their results in the same order, like `Raft.propose_many`."""
         taken = list(commands)  # run the caller's iterator on the caller's thread
 
-        def work(client: RaftServiceClient) -> Awaitable[list[Any]]:
+        def work(client: Endpoint) -> Awaitable[list[Any]]:
             return client.propose_many(taken, timeout=timeout, return_exceptions=return_exceptions)
 
         return self._run("propose_many()", work)
@@ -159,7 +169,7 @@ class BlockingClient:
 
     def change_config(self, change: ConfChangeV2 | ConfChangeRequest, *, timeout: Timeout = DEFAULT) -> None:
         """Changes the cluster's membership. Unlike `members`, it can make several changes in one step."""
-        self._run("change_config()", lambda client: client.change_config(change, timeout=timeout))
+        self._run_on_client("change_config()", lambda client: client.change_config(change, timeout=timeout))
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickles only the constructor's arguments, so that another process gets a new client."""
@@ -201,14 +211,14 @@ class BlockingClient:
 
     def reserve_id(self, raft_addr: str = "", *, timeout: Timeout = DEFAULT) -> ClusterJoinTicket:
         """Reserves an id for a new node at `raft_addr`, and returns its join ticket. See `Raft.request_id`."""
-        return self._run("reserve_id()", lambda client: client.reserve_id(raft_addr, timeout=timeout))
+        return self._run_on_client("reserve_id()", lambda client: client.reserve_id(raft_addr, timeout=timeout))
 
     def status(self, *, timeout: Timeout = DEFAULT) -> Status:
         """Returns the status of the first node that replies.
 
         See `RaftServiceClient.status` for details.
         """
-        return self._run("status()", lambda client: client.status(timeout=timeout))
+        return self._run_on_client("status()", lambda client: client.status(timeout=timeout))
 
     def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
         """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
@@ -229,14 +239,14 @@ class BlockingClient:
 
     def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the status of the first node that answers, as JSON text."""
-        return self._run("debug_node()", lambda client: client.debug_node(timeout=timeout))
+        return self._run_on_client("debug_node()", lambda client: client.debug_node(timeout=timeout))
 
     def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the addresses of all members, the term and the leader, as JSON text.
 
         See `RaftServiceClient.get_peers` for details.
         """
-        return self._run("get_peers()", lambda client: client.get_peers(timeout=timeout))
+        return self._run_on_client("get_peers()", lambda client: client.get_peers(timeout=timeout))
 
 
 class BlockingWithin:

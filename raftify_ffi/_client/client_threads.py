@@ -9,13 +9,13 @@ from typing import TypeVar
 from .._errors import InvalidArgument
 from .._model.reentrancy import refuse_inside_store
 from .._util.monkey_patching import in_notebook
-from .client import RaftServiceClient
+from .endpoint import Endpoint
 from .loop_thread import ProcessThreads, closed
 
 T = TypeVar("T")
 
 
-class ClientThreads(ProcessThreads[RaftServiceClient]):
+class ClientThreads(ProcessThreads[Endpoint]):
     """The async client behind a blocking one, with its thread."""
 
     #: Whether the thread runs a node instead, which outlives the handles that are made from it.
@@ -26,7 +26,7 @@ class ClientThreads(ProcessThreads[RaftServiceClient]):
         "to connect_blocking() to block the loop anyway"
     )
 
-    def __init__(self, make: Callable[[], RaftServiceClient], allow_in_event_loop: bool) -> None:
+    def __init__(self, make: Callable[[], Endpoint], allow_in_event_loop: bool) -> None:
         super().__init__(make)
         self._allow_in_event_loop = allow_in_event_loop
         self.is_closed = False
@@ -34,7 +34,7 @@ class ClientThreads(ProcessThreads[RaftServiceClient]):
     def run(
         self,
         what: str,
-        work: Callable[[RaftServiceClient], Awaitable[T]],
+        work: Callable[[Endpoint], Awaitable[T]],
         *,
         must_finish: bool = False,
         limit: float | None = None,

@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Final, Generic, NoReturn, Protocol, TypeVar, cast
+from typing import Any, Final, Generic, NoReturn, TypeVar
 
 from .._calls.caller import caller_of
-from .._client.blocking import BlockingClient, BlockingWithin
+from .._client.blocking import BlockingClient, BlockingWithin, Run
 from .._client.blocking_watch import BlockingWatch
 from .._client.client import RaftServiceClient, client_for
 from .._client.client_threads import ClientThreads
+from .._client.endpoint import Endpoint
 from .._errors import Closed, Forked, LeadershipLost, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
@@ -31,16 +32,8 @@ from .requested_ids import request_id, split_addresses
 S = TypeVar("S")
 T = TypeVar("T")
 
-#: The calls of a client that `Raft` lacks. They go to the node's own address.
-_CLIENT_CALLS: Final = frozenset(("change_config()", "debug_node()", "get_peers()", "reserve_id()"))
 #: How much longer than its timeout `readyz` waits for the node's thread.
 _PROBE_SLACK_S: Final = 0.5
-
-
-class _RunOnNode(Protocol):
-    """Runs one call on the node's thread. `what` names the call in messages."""
-
-    def __call__(self, what: str, work: Callable[[Raft[Any]], Awaitable[T]], *, limit: float | None = None) -> T: ...
 
 
 class _NodeThread(ClientThreads):
@@ -50,7 +43,7 @@ class _NodeThread(ClientThreads):
     async_advice = "`async with Raft.build(…) as raft:` and await its calls"
 
     def __init__(self, raft: Raft[Any]) -> None:
-        super().__init__(lambda: cast("RaftServiceClient", raft), allow_in_event_loop=False)
+        super().__init__(lambda: raft, allow_in_event_loop=False)
         self._raft, self._thread, config = raft, self.here(), raft.config
         drain_timeout = config.drain_timeout or DEFAULT_DRAIN_TIMEOUT_S
         self._thread.exit_timeout += config.shutdown_snapshot_timeout + config.request_timeout + drain_timeout
@@ -69,7 +62,7 @@ class _NodeThread(ClientThreads):
     def run(
         self,
         what: str,
-        work: Callable[[RaftServiceClient], Awaitable[T]],
+        work: Callable[[Endpoint], Awaitable[T]],
         *,
         must_finish: bool = False,
         limit: float | None = None,
@@ -82,24 +75,13 @@ class _NodeThread(ClientThreads):
             )
         if self.is_closed:
             self._thread.block_daemon_at_exit()
-            raise self._closed_error()
-        return super().run(
-            what,
-            partial(self._as_client, work) if what in _CLIENT_CALLS else work,
-            must_finish=must_finish,
-            limit=limit,
-        )
+            raise self.closed_error()
+        return super().run(what, work, must_finish=must_finish, limit=limit)
 
-    def _closed_error(self) -> RaftError:
+    def closed_error(self) -> RaftError:
         error = Closed(f"node {self._raft.node_id} is closed", committed=False)
         node = self._raft._running
         return error if node is None else node.explain(error)
-
-    async def _as_client(self, work: Callable[[RaftServiceClient], Awaitable[T]], _: object) -> T:
-        if self._raft.is_finished():
-            raise self._closed_error()
-        async with client_for(caller_of(self._raft), self._raft.addr) as client:
-            return await work(client)
 
     def _is_inside_node(self) -> bool:
         return self._thread.is_current() or RUNNING.asks
@@ -113,7 +95,7 @@ class _NodeThread(ClientThreads):
 class _Events(BlockingWatch[Event]):
     """Unlike the results of a query, events end when the node is closed."""
 
-    def __init__(self, run: _RunOnNode, stream: EventStream, timeout: float | None) -> None:
+    def __init__(self, run: Run, stream: EventStream, timeout: float | None) -> None:
         super().__init__(run, lambda _: stream)
         self._timeout = timeout
 
@@ -137,17 +119,32 @@ class BlockingRaft(BlockingClient, Generic[S]):
     `close()`, or until the interpreter exits. Ctrl-C interrupts a call, and leaves its outcome unknown.
     """
 
-    _run: _RunOnNode  # type: ignore[assignment]  # the inherited methods call the node like a client
+    _threads: _NodeThread
 
     def __init__(self, raft: Raft[S], *, _start: Callable[[], Awaitable[None]] | None = None) -> None:
         self._raft = raft
         self._threads = thread = _NodeThread(raft)
-        self._run = cast("_RunOnNode", thread.run)
+        self._run = thread.run
         try:
             self._run("build_blocking()", lambda _: thread.start(_start or raft.run))
         except BaseException:
             self.close()
             raise
+
+    def _run_on_node(self, what: str, work: Callable[[Raft[S]], Awaitable[T]]) -> T:
+        """Like `_run`, for a call that a client lacks."""
+        return self._run(what, lambda _: work(self._raft))
+
+    def _run_on_client(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+        """Sends a call that `Raft` lacks to the node's own address."""
+
+        async def with_client(raft: Raft[S]) -> T:
+            if raft.is_finished():
+                raise self._threads.closed_error()
+            async with client_for(caller_of(raft), raft.addr) as client:
+                return await work(client)
+
+        return self._run_on_node(what, with_client)
 
     def __enter__(self) -> BlockingRaft[S]:
         return self
@@ -163,7 +160,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
     def wait(self, *, timeout: Duration | None = None) -> None:
         """Waits until the node stops, like `Raft.wait`."""
         with suppress(Closed):
-            self._run("wait()", lambda raft: raft.wait(timeout=timeout))
+            self._run_on_node("wait()", lambda raft: raft.wait(timeout=timeout))
 
         # The thread is gone if the node was closed after it had failed.
         node = self._raft._running
@@ -220,7 +217,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
         if limit is not None:
             limit += _PROBE_SLACK_S
         try:
-            return self._run("readyz()", lambda raft: raft.readyz(timeout=timeout), limit=limit)
+            return self._run("readyz()", lambda _: self._raft.readyz(timeout=timeout), limit=limit)
         except RaftTimeout:
             return 503, f"the event loop of node {self.node_id} is blocked; look for a slow command or read"
         except Closed:
@@ -231,11 +228,11 @@ class BlockingRaft(BlockingClient, Generic[S]):
     def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> BlockingWithin:
         """Sets the deadline for a call, like `Raft.within`."""
         milliseconds(timeout)
-        return BlockingWithin(self._threads.run, timeout, None, checked("session", "flag", session))
+        return BlockingWithin(self._run, timeout, None, checked("session", "flag", session))
 
     def read(self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> T:
         """Returns `fn(store)` as a linearizable read. `fn` runs on the node's thread, so return a copy."""
-        return self._run("read()", lambda raft: raft.read(fn, timeout=timeout))
+        return self._run_on_node("read()", lambda raft: raft.read(fn, timeout=timeout))
 
     def stale_read(self, fn: Callable[[S], T]) -> T:
         """Returns `fn(store)` without contacting the cluster. `fn` runs on the node's thread, so return a copy."""
@@ -274,7 +271,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
             async with raft.leadership(timeout=timeout) as term:
                 return term
 
-        leadership = BlockingLeadership(self._run("leadership()", become_leader), lambda: self.status)
+        leadership = BlockingLeadership(self._run_on_node("leadership()", become_leader), lambda: self.status)
         yield leadership
         if leadership.lost:
             self._threads.here().block_daemon_at_exit()
@@ -294,7 +291,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
         """Reserves an id in a running cluster, and returns the ticket for `join`, like `Raft.request_id`."""
         own_addr, peers = split_addresses(addrs, raft_addr, peer_addr)
         with BlockingClient(*peers, tls=tls) as client:
-            return client._run("request_id()", partial(request_id, raft_addr=own_addr, timeout=timeout))
+            return client._run_on_client("request_id()", partial(request_id, raft_addr=own_addr, timeout=timeout))
 
     @staticmethod
     def join_cluster(
@@ -309,7 +306,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
         """Starts a node on its own thread as a member of an existing cluster, like `Raft.join_cluster`."""
         join = ClusterJoin(Raft, raft_addr, store, cfg, seeds, timeout, replace)
         with BlockingClient(*seeds, tls=join.config.tls) as client:
-            ticket = client._run("join_cluster()", join.get_ticket)
+            ticket = client._run_on_client("join_cluster()", join.get_ticket)
 
         raft = join.build(ticket)
         return BlockingRaft(raft, _start=partial(join.start, raft, ticket))
@@ -323,13 +320,13 @@ class BlockingRaft(BlockingClient, Generic[S]):
 
         See `Raft.wait_for` for details.
         """
-        return self._run(
+        return self._run_on_node(
             "wait_for()", lambda raft: raft.wait_for(leader=leader, applied=applied, timeout=timeout, ready=ready)
         )
 
     def step_down(self, *, timeout: Timeout = DEFAULT) -> None:
         """Gives up leadership without naming a successor. The members then elect a leader."""
-        self._run("step_down()", lambda raft: raft.step_down(timeout=timeout))
+        self._run_on_node("step_down()", lambda raft: raft.step_down(timeout=timeout))
 
     def join(
         self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None = None, *, timeout: Timeout = DEFAULT
@@ -338,11 +335,11 @@ class BlockingRaft(BlockingClient, Generic[S]):
 
         See `Raft.join` for details.
         """
-        self._run("join()", lambda raft: raft.join(ticket, timeout=timeout))
+        self._run_on_node("join()", lambda raft: raft.join(ticket, timeout=timeout))
 
     def leave(self, *, timeout: Timeout = DEFAULT) -> None:
         """Permanently removes this node from its cluster. Its id cannot be reused.
 
         See `Raft.leave` for details.
         """
-        self._run("leave()", lambda raft: raft.leave(timeout=timeout))
+        self._run_on_node("leave()", lambda raft: raft.leave(timeout=timeout))

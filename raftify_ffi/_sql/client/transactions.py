@@ -21,7 +21,6 @@ from typing import Any, Final, TypeVar
 
 from ..._calls.caller import Caller, Cluster, caller_of
 from ..._client.blocking import BlockingClient, threads_of
-from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, remaining
 from ..._model.background import spawn
@@ -312,8 +311,8 @@ async def abort(tx: SqlTransaction) -> None:
 class BlockingSqlTransaction:
     """The synchronous version of `SqlTransaction`. `BlockingDatabase.begin` returns it."""
 
-    def __init__(self, client: BlockingClient, begin: Callable[[RaftServiceClient], SqlTransaction]) -> None:
-        async def create(inner: RaftServiceClient) -> SqlTransaction:
+    def __init__(self, client: BlockingClient, begin: Callable[[Cluster], SqlTransaction]) -> None:
+        async def create(inner: Cluster) -> SqlTransaction:
             return begin(inner)
 
         self._threads = threads_of(client)

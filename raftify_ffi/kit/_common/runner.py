@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Generic, Protocol, TypeVar
 from weakref import WeakSet
 
-from ..._client.client import RaftServiceClient
+from ..._calls.caller import Cluster
 from ..._client.client_threads import ClientThreads
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.durations import Duration
@@ -41,7 +41,7 @@ class Runner(Generic[S]):
     """Runs the operations of blocking handles on the client's event loop."""
 
     threads: ClientThreads
-    make: Callable[[RaftServiceClient], S]
+    make: Callable[[Cluster], S]
     #: A `Shared` that never connects. It is only used to validate arguments.
     checker: S
     #: The deadline set by `within`.
@@ -57,7 +57,7 @@ class Runner(Generic[S]):
     def run(self, what: str, work: Callable[[S], Awaitable[T]], *, must_finish: bool = False) -> T:
         """Runs `work` like `LoopThread.call`. `what` names the call in error messages."""
 
-        def there(client: RaftServiceClient) -> Awaitable[T]:
+        def there(client: Cluster) -> Awaitable[T]:
             shared = self._shared.get(os.getpid())
             if shared is None:
                 shared = self._shared[os.getpid()] = self.make(client)
@@ -85,7 +85,7 @@ class Runner(Generic[S]):
         if program_ends:
             thread.leave_daemons()
 
-        async def release(_: RaftServiceClient) -> None:
+        async def release(_: Cluster) -> None:
             if program_ends or not self.threads.runs_node:
                 await thread.cancel_others()
             await shared.close()

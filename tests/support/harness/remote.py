@@ -66,4 +66,4 @@ def _awaits_first_election(statuses: Sequence[Status]) -> bool:
 def _campaign(client: BlockingClient, node: Status, sender_id: int) -> None:
     message = Message(MessageType.MsgTimeoutNow, to=node.node_id, from_=sender_id, term=node.term)
     with suppress(RaftError):  # the election timeout remains
-        client._run("send_message()", lambda inner: inner.send_message(message, timeout=_ATTEMPT_S))
+        client._run_on_client("send_message()", lambda inner: inner.send_message(message, timeout=_ATTEMPT_S))
