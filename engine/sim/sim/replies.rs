@@ -60,6 +60,10 @@ impl World {
         }
         if pending.gone {
             self.count("cancelled");
+            // A random client may cancel a request that the scenario is waiting for.
+            if self.clients.keep {
+                self.clients.results.insert(token, result);
+            }
             return;
         }
         let keeps_result = self.clients.keep || matches!(pending.op, Op::Stop);
