@@ -402,6 +402,13 @@ impl Consensus {
         self.raw.raft.restore(Snapshot { metadata: Some(metadata), ..Snapshot::default() })
     }
 
+    /// The number of committed entries after `applied`. Indexes that a snapshot has replaced do not count, because a
+    /// recovered log jumps over very many (S23, rebuilt clusters).
+    pub fn committed_entries_after(&self, applied: u64) -> u64 {
+        let replaced = self.raw.raft.raft_log.first_index().saturating_sub(1);
+        self.commit_index().saturating_sub(applied.max(replaced))
+    }
+
     /// Reports the result of a snapshot transfer, if this node still leads.
     pub fn report_snapshot(&mut self, peer: NodeId, status: SnapshotStatus) {
         if self.is_leader() {

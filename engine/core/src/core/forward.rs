@@ -86,7 +86,7 @@ impl Core {
         }
         let mut entries = Entries::for_shared(forward.proposals.iter().map(|proposal| &proposal.data));
         let mut bytes = self.requests.uncommitted_bytes();
-        let behind = self.consensus.commit_index().saturating_sub(self.pipeline.applied());
+        let behind = self.consensus.committed_entries_after(self.pipeline.applied());
         for proposal in forward.proposals {
             bytes = bytes.saturating_add(proposal.data.len() as u64);
             check_forwarded_size(&self.local, proposal.data.len() as u64)?;

@@ -56,7 +56,7 @@ impl Requests {
                 self.bytes.all, config.max_pending_bytes
             ));
         }
-        let behind = consensus.commit_index().saturating_sub(pipeline.applied());
+        let behind = consensus.committed_entries_after(pipeline.applied());
         if behind > config.max_unapplied_entries {
             return overloaded(format!(
                 "the state machine is {behind} entries behind, more than max_unapplied_entries"
