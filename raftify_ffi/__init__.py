@@ -173,8 +173,8 @@ if TYPE_CHECKING:
     from ._node.raft import Raft, wait_for_termination
     from ._replicated.codec.additions import Since
     from ._replicated.codec.json_type import Json
-    from ._replicated.methods import Command, Query, command, on_activation, query
-    from ._replicated.replicated import Replicated
+    from ._replicated.definition.methods import Command, Query, command, on_activation, query
+    from ._replicated.definition.replicated import Replicated
     from ._replicated.table.typed import Table
     from ._replicated.timed import Timed
     from ._run import run
@@ -274,8 +274,8 @@ _EXPORTS: Final = {
     "_node.raft": ("Raft", "wait_for_termination"),
     "_replicated.codec.additions": ("Since",),
     "_replicated.codec.json_type": ("Json",),
-    "_replicated.methods": ("Command", "Query", "command", "on_activation", "query"),
-    "_replicated.replicated": ("Replicated",),
+    "_replicated.definition.methods": ("Command", "Query", "command", "on_activation", "query"),
+    "_replicated.definition.replicated": ("Replicated",),
     "_replicated.table.typed": ("Table",),
     "_replicated.timed": ("Timed",),
     "_run": ("run",),

@@ -11,9 +11,9 @@ from msgspec import msgpack
 from .._errors import ApplyError, FormatTooNew, InvalidArgument
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._model.watch import Plain
-from .._replicated.description import Description
+from .._replicated.definition.description import Description
+from .._replicated.definition.replicated import LIBRARY
 from .._replicated.formats import CARRY_OVER_FORMAT
-from .._replicated.replicated import LIBRARY
 from .caller import Caller
 from .routes import call_prefix
 

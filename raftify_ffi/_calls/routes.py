@@ -8,12 +8,12 @@ from typing import Any
 
 from msgspec import msgpack
 
-from .._replicated.calls import Path
-from .._replicated.methods import Method
-from .._replicated.part_paths import Recent
-from .._replicated.replicated import Interface
-from .._replicated.signature import Signature
+from .._replicated.definition.methods import Method
+from .._replicated.definition.part_paths import Recent
+from .._replicated.definition.replicated import Interface
+from .._replicated.definition.signature import Signature
 from .._replicated.versions.results import result_reader
+from .calls import Path
 
 #: The routes of recent commands, by method, or by method and encoded path. Clients that 0.2.0 pickled name this class.
 Routes = Recent

@@ -9,9 +9,9 @@ from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.native_config import checked
 from .._model.watch import Question, Watch
-from .._replicated.calls import Path
-from .._replicated.methods import Method, P, Query, R, S
-from .._replicated.query_calls import question_of
+from .._replicated.definition.methods import Method, P, Query, R, S
+from .calls import Path
+from .query_calls import question_of
 
 #: The types of `Caller.call` and `Caller.watch`.
 CallFunction = Callable[

@@ -14,6 +14,8 @@ from types import TracebackType
 from typing import Any, Literal, Protocol, TypeVar, overload
 
 from .._calls.caller import caller_of
+from .._calls.calls import Path
+from .._calls.query_calls import question_of
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2
@@ -24,9 +26,7 @@ from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._replicated.calls import Path
-from .._replicated.methods import Method, P, Query, R, S
-from .._replicated.query_calls import question_of
+from .._replicated.definition.methods import Method, P, Query, R, S
 from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
 from .client_threads import ClientThreads

@@ -20,6 +20,8 @@ from .._bridge.proposals import outcomes_of
 from .._calls import integrity
 from .._calls.activation import check_activation
 from .._calls.caller import Caller
+from .._calls.calls import Path
+from .._calls.query_calls import question_of
 from .._calls.selections import ClientAt, Within
 from .._errors import InvalidArgument
 from .._ffi.client import NativeClient
@@ -42,9 +44,7 @@ from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
 from .._model.url import ClusterUrl, cluster_of
 from .._model.watch import Watch
-from .._replicated.calls import Path
-from .._replicated.methods import Method, P, Query, R, S
-from .._replicated.query_calls import question_of
+from .._replicated.definition.methods import Method, P, Query, R, S
 from .._telemetry.tracing import trace_proposals
 from .client_caller import ClientCaller
 

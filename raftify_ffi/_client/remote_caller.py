@@ -13,16 +13,16 @@ from typing import Any, Final, TypeVar
 from msgspec import msgpack
 
 from .._calls.caller import Caller
+from .._calls.calls import Path, check_method, owner_of, with_active_version
+from .._calls.query_calls import late_query, question_of
 from .._calls.routes import Route, Routes, call_prefix, guessed_route, root_route
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.timeouts import Timeout
 from .._model.tls import TlsConfig
 from .._model.watch import Plain
-from .._replicated.calls import Path, check_method, owner_of, with_active_version
-from .._replicated.description import Description, describe_method
-from .._replicated.methods import Command, Method, Query
-from .._replicated.query_calls import late_query, question_of
-from .._replicated.replicated import LIBRARY, Interface, interface_of, signature_of, versions_of
+from .._replicated.definition.description import Description, describe_method
+from .._replicated.definition.methods import Command, Method, Query
+from .._replicated.definition.replicated import LIBRARY, Interface, interface_of, signature_of, versions_of
 from .repeat import Repeat, Repeater, Schedule
 
 T = TypeVar("T")

@@ -25,7 +25,7 @@ MOVED: Final = {
     "_objects": "_replicated",
     "_objects._moment": "_replicated.context",
     "_objects._random": "_replicated.random",
-    "_objects._replicated": "_replicated.replicated",
+    "_objects._replicated": "_replicated.definition.replicated",
     "_objects._timed": "_replicated.timed",
     "_peers": "_model.peers",
     "_raft_config": "_model.raft_config",

@@ -7,15 +7,15 @@ import time
 from typing import Any, Final
 
 from .._calls.caller import Caller
+from .._calls.calls import Path, beginning_of
 from .._errors import ApplyError, LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
 from .._model.task_reports import TaskReports
-from .._replicated.calls import Path, beginning_of
+from .._replicated.definition.methods import Command
+from .._replicated.definition.replicated import signature_of
 from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
-from .._replicated.machine import Machine
-from .._replicated.methods import Command
-from .._replicated.replicated import signature_of
+from .._replicated.machine.machine import Machine
 from .._replicated.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from .._util.cancel_scope import within_seconds
 from .leadership import CANNOT_LEAD, Member

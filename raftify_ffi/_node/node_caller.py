@@ -19,6 +19,7 @@ from .._apply.query import Work
 from .._bridge.proposals import Outbox
 from .._calls.call_marks import LATEST
 from .._calls.caller import Caller
+from .._calls.calls import Path, check_method, with_active_version
 from .._calls.routes import Route, Routes, suffix_of
 from .._errors import Closed, FormatTooNew, InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer
@@ -30,14 +31,13 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
-from .._replicated.calls import Path, check_method, with_active_version
-from .._replicated.description import query_at
-from .._replicated.machine import Machine
-from .._replicated.methods import Command, Method, Query
-from .._replicated.part_paths import PartMethod
-from .._replicated.queries import answer_local_query
-from .._replicated.replicated import Interface
-from .._replicated.signature import Signature
+from .._replicated.definition.description import query_at
+from .._replicated.definition.methods import Command, Method, Query
+from .._replicated.definition.part_paths import PartMethod
+from .._replicated.definition.replicated import Interface
+from .._replicated.definition.signature import Signature
+from .._replicated.machine.machine import Machine
+from .._replicated.machine.queries import answer_local_query
 from .._replicated.versions.history import refused
 from .._replicated.versions.results import check_older_caller, result_reader
 from .query_batches import QueryBatches

@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
 from .._apply.byte_store import inspect_store
 from .._bridge.proposals import outcomes_of
 from .._calls import integrity
+from .._calls.calls import Path
+from .._calls.query_calls import question_of
 from .._calls.selections import NodeAt, Within
 from .._errors import Closed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
@@ -39,10 +41,8 @@ from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket, ticket_for_node
 from .._model.tls import TlsConfig, pinned
 from .._model.watch import Watch
-from .._replicated.calls import Path
-from .._replicated.machine import machine_of
-from .._replicated.methods import Method, P, Query, R
-from .._replicated.query_calls import question_of
+from .._replicated.definition.methods import Method, P, Query, R
+from .._replicated.machine.machine import machine_of
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import despite_cancellation

@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
-from .methods import Command
+from .definition.methods import Command
 
 C = TypeVar("C", bound=Command[Any, Any, Any])
 T = TypeVar("T", bound=type[Any])

@@ -19,15 +19,15 @@ from msgspec import Meta
 from .._apply.faults import is_node_fault
 from .._capacity.ledger import Account, text_size
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
+from .definition.methods import command
+from .definition.replicated import Interface, Replicated
 from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT, Derived, Removed, internal_from
-from .methods import command
-from .replicated import Interface, Replicated
 from .restored import lost_in
 from .table.byte_table import ByteTable
 from .table.keys import decode_float, decode_text, encode_float, encode_text
 
 if TYPE_CHECKING:
-    from .layout import Part
+    from .definition.layout import Part
 
 #: The maximum number of alarms that fire in one command, which blocks the application while it runs.
 MAX_ALARMS_PER_COMMAND: Final = 1000

@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, TypeVar, overload
 
 from .._calls.caller import Caller, Cluster, caller_of
+from .._calls.calls import Path
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument, Refused
 from .._ffi.durations import Duration
@@ -17,7 +18,6 @@ from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.sizes import Size
 from .._model.tls import TlsConfig
 from .._model.url import is_prefix
-from .._replicated.calls import Path
 from ._channels.handles import Channel, Publisher
 from ._channels.state import ChannelInfo, Channels
 from ._common.breaker import CircuitBreaker

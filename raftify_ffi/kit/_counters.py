@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
-from .._replicated.costs import costs
+from .._replicated.definition.costs import costs
 from .._replicated.formats import RESTORED_FIELDS_FORMAT, changed_in
 from .._replicated.table.ordered import OrderedTable
 from .._replicated.table.table_dict import DictField

@@ -16,7 +16,7 @@ from .. import Refused, Replicated, command
 from .._capacity.ledger import Measured
 from .._model.call_format import read_call
 from .._model.url import is_prefix
-from .._replicated.costs import costs
+from .._replicated.definition.costs import costs
 from .._replicated.formats import added_in
 from .._replicated.table.typed import Table
 from ._common.declaration import kit_part

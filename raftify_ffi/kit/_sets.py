@@ -11,8 +11,8 @@ from typing import Annotated, Any, ClassVar, Final
 from .. import ProposalTooLarge, Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
-from .._replicated.arguments import MAX_COMMAND_ITEMS
-from .._replicated.costs import costs, reserve_result
+from .._replicated.definition.arguments import MAX_COMMAND_ITEMS
+from .._replicated.definition.costs import costs, reserve_result
 from .._replicated.formats import RESTORED_FIELDS_FORMAT, Added, Removed, changed_in
 from .._replicated.restored import lost_in
 from .._replicated.table.byte_table import entry_size

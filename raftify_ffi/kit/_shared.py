@@ -6,7 +6,7 @@ from itertools import islice
 from typing import Annotated
 
 from .. import Replicated, query
-from .._replicated.accounts import containers_in
+from .._replicated.definition.accounts import containers_in
 from .._replicated.formats import Added
 from ._channels.state import Channels
 from ._counters import Counters

@@ -15,6 +15,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from .. import Query, Replicated
 from .._calls.caller import caller_of
+from .._calls.calls import Path as PartPath
 from .._calls.selections import At
 from .._errors import (
     Closed,
@@ -33,8 +34,7 @@ from .._model.config import Config
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
 from .._node.raft import Raft
-from .._replicated.calls import Path as PartPath
-from .._replicated.methods import Method, P, R
+from .._replicated.definition.methods import Method, P, R
 from .._util.introspect import signature
 from ._equality import Comparison
 from ._links import Links

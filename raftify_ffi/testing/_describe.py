@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
-from .._replicated.versions.fingerprint import fingerprint_of
-from .._replicated.versions.releases import Release, release_of
+from .._replicated.releases.comparison import Release, release_of
+from .._replicated.releases.fingerprint import fingerprint_of
 from ._alone import Alone
 
 

@@ -8,12 +8,12 @@ from typing import Any, Final, Generic
 import msgspec
 
 from .. import Query, Replicated
+from .._calls.calls import Path, beginning_of
 from .._errors import InvalidArgument
 from .._model.store import contiguous_bytes
-from .._replicated.calls import Path, beginning_of
+from .._replicated.definition.methods import Command, Method, P, R, S
+from .._replicated.definition.replicated import Interface, interface_of, signature_of
 from .._replicated.formats import NEWEST_FORMAT, prefix_for
-from .._replicated.methods import Command, Method, P, R, S
-from .._replicated.replicated import Interface, interface_of, signature_of
 
 
 class Call(Generic[S]):

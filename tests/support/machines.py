@@ -9,8 +9,8 @@ from msgspec import msgpack
 
 from raftify_ffi import Replicated, command
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.replicated import signature_of
+from raftify_ffi._replicated.definition.replicated import signature_of
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.chunks import row
 from raftify_ffi._replicated.snapshot.rows import head_of
 

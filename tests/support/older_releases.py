@@ -16,7 +16,7 @@ from raftify_ffi._ffi.library import PATH_VARIABLE
 CLI_IN_FORMAT_2 = [
     sys.executable,
     "-c",
-    "from raftify_ffi import cli; from raftify_ffi._replicated import machine as m; m.NEWEST_FORMAT = 2; cli.main()",
+    "from raftify_ffi import cli; from raftify_ffi._replicated.machine import machine as m; m.NEWEST_FORMAT = 2; cli.main()",
 ]
 
 

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from ..._apply.digest_slice import FINER_PREFIX, DigestSlice, short_hash
 from ..._model.digests import StateDigest
+from ..definition.replicated import Interface
 from ..formats import NEWEST_FORMAT
-from ..replicated import Interface
 from .walk import Pause, StateWalk
 
 #: Nodes compare their states only while they all have the same number.

@@ -24,7 +24,7 @@ from typing import Any, Final
 from ..._apply.digest_slice import DigestSlice, Labeler, short_hash
 from ..._util.canonical import SETS
 from ..._util.collector import untracked_chunks
-from ..replicated import Interface
+from ..definition.replicated import Interface
 from ..table.byte_table import TableBacked
 from ..table.table_dict import stored_attribute
 from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of

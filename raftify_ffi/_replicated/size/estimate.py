@@ -17,8 +17,8 @@ from time import monotonic
 from typing import Final
 
 from ..._apply.load import LoadMeter
-from ..accounts import StateAccounts
-from ..replicated import Replicated
+from ..definition.accounts import StateAccounts
+from ..definition.replicated import Replicated
 from .walk import OBJECTS_PER_STEP, SizeWalk
 
 #: What a command counts for in `StateSize.written`, in addition to its length.

@@ -19,11 +19,11 @@ from typing import Any, Final
 from ..._capacity.ledger import Measured
 from ..._capacity.object_sizes import CONTAINER_BYTES, NUMBER_BYTES, PADDING_BYTES
 from ..._util.collector import untracked
-from ..accounts import unmeasured
 from ..codec import json_type
 from ..codec.compare import field_names
 from ..context import RESERVED_ATTRIBUTE
-from ..replicated import Replicated
+from ..definition.accounts import unmeasured
+from ..definition.replicated import Replicated
 
 #: The number of objects that one step visits, roughly.
 OBJECTS_PER_STEP: Final = 4000

@@ -21,8 +21,8 @@ from msgspec import msgpack
 from ..._util.collector import untracked, untracked_chunks
 from ..codec.annotations import look
 from ..codec.shapes import Items, Record, Shape
+from ..definition.layout import Field
 from ..formats import SPLIT_VALUE_FORMAT
-from ..layout import Field
 from .columns import Build, Columns, TooLarge
 from .hooks import check_hook, has_hook
 from .parts import PartValues, nested, owners, value_of

@@ -15,7 +15,7 @@ from msgspec import msgpack
 
 from ..codec.compare import field_names
 from ..codec.shapes import Items, Record, Shape
-from ..layout import Field
+from ..definition.layout import Field
 from .read_back import ReadBack
 
 _READING_METHODS: Final = frozenset(("get", "keys", "values", "items", "copy", "issubset", "issuperset", "isdisjoint"))

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from ..context import RESERVED_ATTRIBUTE, Moment
+from ..definition.layout import Field, Part
+from ..definition.state_id import new_restore_id
 from ..formats import SPLIT_VALUE_FORMAT
-from ..layout import Field, Part
-from ..state_id import new_restore_id
 from .parts import owners
 from .sharing import Sharing
 
 if TYPE_CHECKING:
-    from ..replicated import Interface
+    from ..definition.replicated import Interface
 
 
 class Filling:

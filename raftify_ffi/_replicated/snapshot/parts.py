@@ -7,7 +7,7 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final
 
-from ..layout import Field, Part
+from ..definition.layout import Field, Part
 
 _PARTS_PER_BATCH: Final = 1024
 

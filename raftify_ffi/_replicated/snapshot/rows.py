@@ -20,11 +20,11 @@ from ..._errors import FormatTooNew, WrongDirectory
 from ..._util.allocator import check_headroom
 from ..._util.collector import without_collections
 from ..context import Moment
+from ..definition.alarm_handlers import interfaces_for_state
+from ..definition.hashes import read_description, written_description
+from ..definition.replicated import Interface, in_format, versions_of
 from ..formats import NEWEST_FORMAT
-from ..replicated import Interface, in_format, versions_of
-from ..versions.alarm_handlers import interfaces_for_state
 from ..versions.class_checks import Enums, enums_of, renumbered
-from ..versions.hashes import read_description, written_description
 from ..versions.history import Versions
 from ..versions.schema import Change, Schema, listed, schema_changes, schema_of
 from .chunks import ROW, Job, capture, chunks_of, row

@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from ..codec.annotations import Kind
-from ..description import queries_of
+from ..definition.description import queries_of
+from ..definition.signature import Signature
 from ..formats import EXTRA_TYPES_UPGRADE_FORMAT
-from ..signature import Signature
 
 if TYPE_CHECKING:
-    from ..replicated import Interface
+    from ..definition.replicated import Interface
 
 #: The member names and values of each enum, by the place where the class uses it.
 Enums = dict[str, dict[str, str]]

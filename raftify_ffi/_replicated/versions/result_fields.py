@@ -13,7 +13,7 @@ from msgspec import inspect as seen
 
 from ..codec.added_values import types_within
 from ..codec.additions import steps_to_fields
-from ..signature import Signature
+from ..definition.signature import Signature
 
 
 @functools.lru_cache(maxsize=1024)

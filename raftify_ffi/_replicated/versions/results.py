@@ -14,9 +14,9 @@ from msgspec import inspect as seen
 from ..codec.added_values import selected, types_within
 from ..codec.additions import Path
 from ..codec.widening import widening
-from ..methods import Method
-from ..replicated import Interface, signature_of
-from ..signature import Signature
+from ..definition.methods import Method
+from ..definition.replicated import Interface, signature_of
+from ..definition.signature import Signature
 from .history import refused, refused_for_lost_field
 from .result_fields import result_fields, unchecked_fields
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any, Final, TypeVar
 
 from ..._capacity.ledger import Account
+from ..._replicated.definition.methods import Command
+from ..._replicated.definition.replicated import Replicated, declared_fields_only
 from ..._replicated.formats import BOOKKEEPING_EVICTION_FORMAT
-from ..._replicated.methods import Command
-from ..._replicated.replicated import Replicated, declared_fields_only
 from ..._replicated.timed import Timed
 
 T = TypeVar("T", bound=type[Any])

@@ -7,14 +7,14 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ..._calls.caller import Caller
+from ..._calls.calls import Path
+from ..._calls.query_calls import OfPart
 from ..._client.remote_caller import RemoteCaller
 from ..._client.repeat import Repeater
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
-from ..._replicated.calls import Path
-from ..._replicated.methods import Method, P, Query
-from ..._replicated.query_calls import OfPart
+from ..._replicated.definition.methods import Method, P, Query
 from .breaker import CircuitBreaker
 from .upgrade import check_release
 

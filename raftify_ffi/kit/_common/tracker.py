@@ -1,4 +1,4 @@
-"""`StateTracker`: the queries of a reader that builds on its earlier results (`_replicated/state_id.py`).
+"""`StateTracker`: the queries of a reader that builds on its earlier results (`_replicated/definition/state_id.py`).
 
 A plain watch needs none, because each of its results is complete.
 """
@@ -13,8 +13,8 @@ from typing import Any, Final, Generic, TypeVar
 from ..._errors import Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
-from ..._replicated.methods import P, Query
-from ..._replicated.state_id import StateId, split_result, wrap_query
+from ..._replicated.definition.methods import P, Query
+from ..._replicated.definition.state_id import StateId, split_result, wrap_query
 from .part import PartProxy
 from .upgrade import lacks_state_ids
 

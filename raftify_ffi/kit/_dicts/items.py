@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Refused, Replicated
 from ..._capacity.ledger import Sizes
-from ..._replicated.costs import reserve_result
+from ..._replicated.definition.costs import reserve_result
 from ..._replicated.formats import Added, Derived, Removed
 from ..._replicated.restored import is_lost, lost_in
 from ..._replicated.table.byte_table import ByteTable, entry_size

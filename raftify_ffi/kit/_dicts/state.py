@@ -27,7 +27,8 @@ from ..._capacity.ledger import text_size
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.context import Moment
-from ..._replicated.costs import collect_result, costs, reserve_result
+from ..._replicated.definition.costs import collect_result, costs, reserve_result
+from ..._replicated.definition.signature import wrong_call
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     CHECKPOINT_FORMAT,
@@ -40,7 +41,6 @@ from ..._replicated.formats import (
     changed_in,
     internal_in,
 )
-from ..._replicated.signature import wrong_call
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair

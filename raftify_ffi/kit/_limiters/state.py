@@ -24,7 +24,7 @@ from ... import Refused, Replicated, command, query
 from ..._capacity.eviction import SWEEP_STEP_NAMES, Sweep
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.costs import costs
+from ..._replicated.definition.costs import costs
 from ..._replicated.formats import (
     BOOKKEEPING_EVICTION_FORMAT,
     GRADUAL_PRUNING_FORMAT,

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Annotated, ClassVar, Final
 
 from ... import query
-from ..._replicated.costs import reserve_result
+from ..._replicated.definition.costs import reserve_result
 from ..._replicated.formats import JOB_TABLE_FORMAT, Added
 from .._common.wait_queue import head_moved, head_of
 from .deadlines import DUE, Deadline

@@ -18,7 +18,7 @@ from ... import Refused, command, query
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import result_for_quota
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.costs import collect_result, costs, heartbeat, reserve_result
+from ..._replicated.definition.costs import collect_result, costs, heartbeat, reserve_result
 from ..._replicated.formats import (
     BOUNDED_STEP_FORMAT,
     BUSY_WORKER_COUNT_FORMAT,

@@ -20,7 +20,7 @@ from ..._capacity.ledger import Sizes, text_size
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.context import RUNNING
-from ..._replicated.costs import collect_result, costs, reserve_result
+from ..._replicated.definition.costs import collect_result, costs, reserve_result
 from ..._replicated.formats import (
     BOOKKEEPING_EVICTION_FORMAT,
     MIN_TIMER_INTERVAL_FORMAT,

@@ -6,7 +6,7 @@ import pytest
 from polling import until
 
 from raftify_ffi import kit
-from raftify_ffi._replicated import machine
+from raftify_ffi._replicated.machine import machine
 from raftify_ffi.kit._limiters import waiters
 
 pytestmark = pytest.mark.smoke

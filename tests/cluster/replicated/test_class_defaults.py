@@ -7,8 +7,8 @@ from harness import one_node
 from polling import until
 
 from raftify_ffi import ApplyError, InvalidConfig, Raft, Replicated, command
-from raftify_ffi._replicated import machine
-from raftify_ffi._replicated.requested_format import requested_format
+from raftify_ffi._replicated.machine import machine
+from raftify_ffi._replicated.versions.requested_format import requested_format
 
 
 class Counter(Replicated):

@@ -9,7 +9,7 @@ from helpers.replicated.large_commands import MIB, call, machine_of, outcomes, w
 from polling import TIMEOUT
 
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, kit
-from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
+from raftify_ffi._replicated.definition.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 

@@ -15,7 +15,7 @@ from helpers.replicated.objects_input import Shelf, call
 
 from raftify_ffi import Applied, ApplyError, Refused, Replicated, command
 from raftify_ffi._apply.faults import is_node_fault
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 
 BERLIN = datetime.timezone(datetime.timedelta(hours=2))
 

@@ -33,7 +33,7 @@ from raftify_ffi import (
 )
 from raftify_ffi._model.call_format import split_expected
 from raftify_ffi._node.changed_code import CodeWatch
-from raftify_ffi._replicated.versions import activation
+from raftify_ffi._replicated.machine import activation
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._recording import recorded
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
@@ -515,7 +515,7 @@ async def test_a_query_of_a_part_falls_back_for_a_node_of_0_5_0(
         wrapped.append(bool(split_expected(data)[0]))
         return [], data
 
-    monkeypatch.setattr("raftify_ffi._replicated.queries.split_expected", ignore_wrapper)
+    monkeypatch.setattr("raftify_ffi._replicated.machine.queries.split_expected", ignore_wrapper)
     module = load(DESKS, {"RECORD": "@dataclass\nclass Card:", "FIELD": "", "KEYWORDS": "version=1", "$": ""})
     async with node(module) as raft, RaftServiceClient.connect(raft.addr) as client:
         await raft.call(module.Till.take)

@@ -15,13 +15,14 @@ from polling import TIMEOUT
 
 import raftify_ffi
 from raftify_ffi import Raft, Replicated, Timed
-from raftify_ffi._replicated import formats, machine
+from raftify_ffi._replicated import formats
 from raftify_ffi._replicated.formats import (
     CLASS_FORMAT,
     NEWEST_FORMAT,
     SQL_FORMAT,
 )
-from raftify_ffi._replicated.requested_format import requested_format
+from raftify_ffi._replicated.machine import machine
+from raftify_ffi._replicated.versions.requested_format import requested_format
 from raftify_ffi.kit import SharedState
 
 #: Behaviours that are not worth the ability to roll back, so that only some classes get them.

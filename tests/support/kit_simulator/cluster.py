@@ -23,9 +23,9 @@ from raftify_ffi._model.store import placed
 from raftify_ffi._model.task_reports import TaskReports
 from raftify_ffi._node.alarm_clock import keep_time
 from raftify_ffi._node.eviction import evict
+from raftify_ffi._replicated.definition.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.state_id import QUERY_NAME, unwrap_query
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
 

@@ -39,8 +39,8 @@ SMALL_VALUES = {
     "_calls.batcher._MAX_BATCH_BYTES": (4, 16),
     "kit._common.wait_queue._NEAR_HEAD_POSITIONS": (1, 2),
     "_replicated.timed.MAX_ALARMS_PER_COMMAND": (1, 2),
-    "_replicated.watch_index._MAX_QUERIES": (4,),
-    "_replicated.watch_index._MAX_PREFIX_CHARS": (1,),
+    "_replicated.machine.watch_index._MAX_QUERIES": (4,),
+    "_replicated.machine.watch_index._MAX_PREFIX_CHARS": (1,),
 }
 
 

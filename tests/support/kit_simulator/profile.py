@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from raftify_ffi._replicated.requested_format import requested_format
+from raftify_ffi._replicated.versions.requested_format import requested_format
 from raftify_ffi.kit import SharedState
 
 from .limits import draw_limits

@@ -26,7 +26,7 @@ from processes import Process, run_command
 
 from raftify_ffi import InvalidArgument, MembershipError, connect_blocking, kit
 from raftify_ffi._replicated.formats import SQL_FORMAT
-from raftify_ffi._replicated.requested_format import requested_format
+from raftify_ffi._replicated.versions.requested_format import requested_format
 
 #: The newest library format of each release that has the kit and SQL.
 LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2, "57dec56": 3, "9f031a1": 4, "8c29328": 5, "52cb4bf": 6}

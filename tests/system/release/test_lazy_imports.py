@@ -17,7 +17,7 @@ from processes import run_command
 
 import raftify_ffi
 from raftify_ffi import Replicated, command, kit
-from raftify_ffi._replicated.replicated import interface_of, layout_of, signature_of
+from raftify_ffi._replicated.definition.replicated import interface_of, layout_of, signature_of
 from raftify_ffi.cli import _app
 
 #: What a client never needs, by module or package.

@@ -15,7 +15,7 @@ from helpers.replicated.objects_format import accounts as accounts
 from processes import free_ports, run_command
 
 from raftify_ffi import RaftServiceClient, Refused
-from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.definition.replicated import interface_of
 
 
 def test_the_program_of_the_guide_runs_as_it_is_shown(tmp_path: Path, accounts: ModuleType) -> None:

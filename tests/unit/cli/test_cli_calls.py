@@ -22,8 +22,8 @@ from typing_extensions import NotRequired, TypedDict
 from raftify_ffi import Json, RaftTimeout, Replicated, command
 from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.type_text import type_of
-from raftify_ffi._replicated.description import MethodDescription, description_of
-from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.definition.description import MethodDescription, description_of
+from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi.cli import _calls, _decode, _queues
 from raftify_ffi.cli._exit import CliError, ExitCode, outcome_hint
 from raftify_ffi.testing import RaftClusters

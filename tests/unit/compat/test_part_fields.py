@@ -18,7 +18,7 @@ import pytest
 from machines import Replica
 
 from raftify_ffi import Replicated, command, kit
-from raftify_ffi._replicated.replicated import layout_of
+from raftify_ffi._replicated.definition.replicated import layout_of
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._dicts.items import Item
 

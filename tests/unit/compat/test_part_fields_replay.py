@@ -6,7 +6,7 @@ import pytest
 from machines import Replica
 
 from raftify_ffi import Replicated, Timed, command, kit
-from raftify_ffi._replicated.requested_format import requested_format
+from raftify_ffi._replicated.versions.requested_format import requested_format
 
 
 class Parts(Replicated):

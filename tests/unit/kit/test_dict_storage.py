@@ -17,8 +17,8 @@ from msgspec import msgpack
 from raftify_ffi import Refused, Timed
 from raftify_ffi._node.alarm_clock import _when
 from raftify_ffi._replicated import timed
+from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.formats import prefix_for
-from raftify_ffi._replicated.replicated import signature_of
 from raftify_ffi._replicated.table import byte_table, field, ordered
 from raftify_ffi.kit import Dicts, Queues
 from raftify_ffi.kit._common.rows import Rows

@@ -15,8 +15,8 @@ from helpers.kit.kit_bookkeeping import QUOTA, Leader
 from polling import TIMEOUT, until
 
 from raftify_ffi import QuotaExceeded, kit
+from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._dicts import history
 from raftify_ffi.testing import RaftClusters

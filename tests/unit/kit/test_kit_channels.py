@@ -9,7 +9,7 @@ from harness import free_addrs
 from machines import Replica
 
 from raftify_ffi import Raft, RaftTimeout, Refused, Replicated, kit
-from raftify_ffi._replicated.calls import Path
+from raftify_ffi._calls.calls import Path
 from raftify_ffi.kit._channels import state
 
 

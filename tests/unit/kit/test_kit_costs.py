@@ -18,10 +18,10 @@ from raftify_ffi._capacity.object_sizes import command_memory, contents_of
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.call_format import read_call
 from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.definition.methods import Command, Method
+from raftify_ffi._replicated.definition.replicated import interface_of, signature_of
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX, NEWEST_FORMAT, prefix_for
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.methods import Command, Method
-from raftify_ffi._replicated.replicated import interface_of, signature_of
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.kit import Counters, Dicts, Leases, Limits, Queues, Sets, SharedState
 from raftify_ffi.kit._channels.state import Channels
 from raftify_ffi.kit._common.declaration import kit_part

@@ -15,9 +15,9 @@ from raftify_ffi import QuotaExceeded, Refused
 from raftify_ffi._capacity.plan import AMPLE_PLAN, MemoryPlan, NodePlan
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._node.alarm_clock import internal_call
+from raftify_ffi._replicated.definition.methods import Command
+from raftify_ffi._replicated.definition.replicated import interface_of, signature_of
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.methods import Command
-from raftify_ffi._replicated.replicated import interface_of, signature_of
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._common import declaration
 from raftify_ffi.kit._queues.messages import Held, New, Put, Taker

@@ -9,7 +9,7 @@ from harness import free_addrs
 from polling import until
 
 from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit
-from raftify_ffi._replicated import machine
+from raftify_ffi._replicated.machine import machine
 from raftify_ffi.kit._limiters import handles
 from raftify_ffi.kit._limiters.schedule import permits_behind
 

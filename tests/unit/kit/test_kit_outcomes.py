@@ -12,9 +12,9 @@ from helpers.kit.kit_outcomes import shared as shared
 from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, Timed, kit
-from raftify_ffi._replicated.calls import Path, beginning_of
+from raftify_ffi._calls.calls import Path, beginning_of
+from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.replicated import signature_of
 from raftify_ffi.kit import Queues
 
 

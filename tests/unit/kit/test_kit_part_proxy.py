@@ -3,9 +3,9 @@
 import pytest
 
 from raftify_ffi import Refused, kit
+from raftify_ffi._calls.calls import Path
 from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi._model.url import ClusterUrl
-from raftify_ffi._replicated.calls import Path
 from raftify_ffi.kit._common import upgrade
 from raftify_ffi.kit._common.part import PartProxy
 from raftify_ffi.kit._common.tracker import StateTracker

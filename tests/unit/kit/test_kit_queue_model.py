@@ -9,8 +9,8 @@ from machines import Replica
 from queue_history import digest_of
 
 from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.replicated import signature_of
 from raftify_ffi._replicated.table import byte_table
 from raftify_ffi.kit import Queues
 from raftify_ffi.kit._common.name_index import NameIndex

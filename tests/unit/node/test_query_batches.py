@@ -14,7 +14,7 @@ from polling import TIMEOUT
 from raftify_ffi import ApplyError, Closed, RaftTimeout, Replicated, query
 from raftify_ffi._apply import query_threads
 from raftify_ffi._ffi.node import NativeNode
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 
 
 class Calculator(Replicated):

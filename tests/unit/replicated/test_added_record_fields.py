@@ -13,7 +13,7 @@ import pytest
 from digest_passes import differences
 from machines import Replica
 
-from raftify_ffi._replicated.replicated import signature_of
+from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 
 PROGRAM = """

@@ -8,7 +8,7 @@ from polling import until
 
 from raftify_ffi import InvalidConfig, Replicated
 from raftify_ffi._node.alarm_clock import _when
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._alone import Alone
 

@@ -13,8 +13,8 @@ import msgspec
 import pytest
 from modules import module_of
 
-from raftify_ffi._replicated.replicated import versions_of
-from raftify_ffi._replicated.versions.fingerprint import Body, Fingerprint, fingerprint_of
+from raftify_ffi._replicated.definition.replicated import versions_of
+from raftify_ffi._replicated.releases.fingerprint import Body, Fingerprint, fingerprint_of
 from raftify_ffi.kit import SharedState
 
 pytestmark = pytest.mark.smoke

@@ -11,8 +11,8 @@ from machines import Replica
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Replicated, command
+from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.formats import Added, Derived, Removed
-from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi._replicated.snapshot.rows import head_of
 
 

@@ -18,9 +18,9 @@ from raftify_ffi._capacity import admission
 from raftify_ffi._capacity.object_sizes import contents_of
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
+from raftify_ffi._replicated.definition.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.size.verdicts import checked_growth
+from raftify_ffi._replicated.machine.verdicts import checked_growth
 from raftify_ffi.kit import Dicts, SharedState, _sets
 from raftify_ffi.testing import RaftClusters
 

@@ -11,7 +11,7 @@ from msgspec import msgpack
 from raftify_ffi import FormatTooNew, Refused, Replicated, Timed, WrongDirectory, command
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.chunks import row
 
 

@@ -8,7 +8,7 @@ import pytest
 from machines import Replica
 
 from raftify_ffi import Replicated, Since, command
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 
 
 async def running(old: type[Replicated], new: type[Replicated]) -> Replica:

@@ -17,8 +17,8 @@ from msgspec import Meta, msgpack
 from polling import TIMEOUT
 
 from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.testing import CheckFailed, check
 
 Status = enum.Enum("Status", "OPEN PAID CANCELLED")

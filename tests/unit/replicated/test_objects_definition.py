@@ -18,8 +18,8 @@ import pytest
 from raftify_ffi import InvalidArgument, InvalidConfig, Raft, Refused, Replicated, Timed, command, query
 from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.values import Codec, answering
+from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.random import EntryRandom
-from raftify_ffi._replicated.replicated import interface_of
 
 
 class Colour(enum.Enum):

@@ -22,8 +22,8 @@ from modules import module_of
 from raftify_ffi import Applied, FormatTooNew, cli_main
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._ffi.offline import inspect
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.rows import whole
 
 PAGE = ROOT / "docs" / "internals" / "objects-format.md"

@@ -14,7 +14,7 @@ from msgspec import msgpack
 
 from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_node_fault
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 
 
 def test_a_dataclass_has_all_its_fields_and_no_others() -> None:

@@ -24,8 +24,8 @@ from raftify_ffi import (
     command,
     query,
 )
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.testing._states import state_of_object
 
 

@@ -24,7 +24,7 @@ from raftify_ffi import (
     cli_main,
     command,
 )
-from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.definition.replicated import interface_of
 
 
 class Sizes(Table[tuple[int, float]]): ...

@@ -20,7 +20,7 @@ from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient, Refused, Replicated, command, kit, query
 from raftify_ffi._errors import apply_error
-from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.definition.replicated import interface_of
 
 pytestmark = pytest.mark.smoke
 

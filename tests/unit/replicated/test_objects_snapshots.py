@@ -10,7 +10,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Applied, Replicated, command, query
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 
 
 @dataclasses.dataclass

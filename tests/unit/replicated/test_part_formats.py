@@ -5,9 +5,9 @@ from msgspec import msgpack
 
 from raftify_ffi import Refused, Timed, command
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.description import description_of_part
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.definition.description import description_of_part
+from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.rows import head_of
 from raftify_ffi.kit import Dicts, Queues, SharedState
 

@@ -26,7 +26,7 @@ from raftify_ffi._ffi.logs import NodeLog
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.kit import Dicts, Leases, Queues, Sets
 
 MIB = 1 << 20

@@ -8,10 +8,10 @@ import pytest
 from helpers.replicated.releases import Load
 from helpers.replicated.releases import load as load
 
-from raftify_ffi._replicated.replicated import versions_of
-from raftify_ffi._replicated.versions.code_hashes import Body, Fingerprint
-from raftify_ffi._replicated.versions.fingerprint import fingerprint_of
-from raftify_ffi._replicated.versions.releases import Comparison, Release, release_of
+from raftify_ffi._replicated.definition.replicated import versions_of
+from raftify_ffi._replicated.releases.code_hashes import Body, Fingerprint
+from raftify_ffi._replicated.releases.comparison import Comparison, Release, release_of
+from raftify_ffi._replicated.releases.fingerprint import fingerprint_of
 
 pytestmark = pytest.mark.smoke
 

@@ -12,11 +12,11 @@ from machines import Replica
 from msgspec import convert, msgpack
 
 from raftify_ffi import RaftError, Refused
+from raftify_ffi._calls.query_calls import question_of
+from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
 from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.query_calls import question_of
-from raftify_ffi._replicated.replicated import signature_of, versions_of
-from raftify_ffi._replicated.requested_format import activation_formats, activation_obstacles, requested_format
+from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.versions.requested_format import activation_formats, activation_obstacles, requested_format
 from raftify_ffi._replicated.versions.results import result_reader
 
 pytestmark = pytest.mark.smoke

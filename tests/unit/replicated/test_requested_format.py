@@ -18,7 +18,7 @@ from raftify_ffi._replicated.formats import (
     changed_in,
     internal_from,
 )
-from raftify_ffi._replicated.requested_format import activation_formats, requested_format
+from raftify_ffi._replicated.versions.requested_format import activation_formats, requested_format
 
 
 class AddsField(Plain):

@@ -18,7 +18,7 @@ from machines import Replica, holder_of
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._replicated.codec.validation import contents
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 from raftify_ffi._replicated.snapshot import sharing as snapshot_sharing
 from raftify_ffi._replicated.snapshot.chunks import BATCH_BYTES, BATCH_OBJECTS, MAX_CHUNK_BYTES

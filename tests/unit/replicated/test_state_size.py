@@ -20,7 +20,7 @@ from raftify_ffi._capacity.host import node_memory
 from raftify_ffi._capacity.plan import MemoryPlan
 from raftify_ffi._model.store import Applied
 from raftify_ffi._model.store_interface import Batch
-from raftify_ffi._replicated.replicated import signature_of, versions_of
+from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
 from raftify_ffi._replicated.size import estimate
 from raftify_ffi._replicated.size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from raftify_ffi._replicated.size.walk import SizeWalk

@@ -16,7 +16,7 @@ from helpers.replicated.time_zones import Calendar
 from machines import Replica, holder_of
 
 from raftify_ffi import Replicated
-from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 
 PARIS, BERLIN = ZoneInfo("Europe/Paris"), ZoneInfo("Europe/Berlin")

@@ -10,8 +10,8 @@ import pytest
 from machines import Replica
 
 from raftify_ffi import WrongDirectory
-from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.replicated import signature_of, versions_of
+from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
+from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.rows import head_of
 
 PROGRAM = """

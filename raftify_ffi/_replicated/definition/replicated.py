@@ -1,0 +1,670 @@
+"""`Replicated`, the base class of state machines written as classes, and the class metadata that the log and snapshots
+depend on.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import inspect
+import types
+import typing
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
+
+from msgspec import msgpack
+
+from ..._legacy.format_1_messages import message_in
+from ..codec import additions
+from ..codec.annotations import NOT_STATE_ADVICE, Kind
+from ..codec.compare import is_immutable
+from ..codec.generics import filled, home_of, open_parameters, types_given
+from ..codec.hints import enclosing_names, field_hints, method_hints
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
+from ..formats import NEWEST_FORMAT, ORDERED_TABLE_FORMAT, Added, Derived, Removed
+from ..restored import is_lost
+from ..table.byte_table import TableBacked
+from ..table.field import TableBackedMapping, TableType
+from .hashes import hash_of
+from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
+from .methods import ACTIVATION_VERSION, Command, Method
+from .signature import Signature, look_at
+from .upgrades import check_upgrade, lowest_version
+
+T = TypeVar("T")
+
+#: The class name used by the library's own calls. No user class may have this name in the log.
+LIBRARY: Final = "raftify"
+ALARM_HANDLER: Final = "on_alarm"
+
+
+class Interface:
+    """One version of a class as the log and snapshots see it: its name, fields and commands.
+
+    If the newest versions of a class only added things (`Since`, `since=`), each version has its own interface, and they
+    share the class.
+
+    An interface without a `format` is the caller's view: it has the commands of all library formats. A node uses
+    `in_format`.
+
+    `@command` above `on_alarm` may only mark a change to it. `private_handlers` names the handlers that are therefore no
+    commands in this cluster (`versions/alarm_handlers.py`).
+    """
+
+    def __init__(
+        self,
+        cls: type[Any],
+        name: str,
+        version: int,
+        layout: Layout,
+        format: int | None = None,
+        private_handlers: frozenset[str] = frozenset(),
+    ) -> None:
+        self.private_handlers = private_handlers
+        self.cls = cls
+        self.name = name
+        self.version = version
+        self.layout = layout
+        self.format = format or NEWEST_FORMAT
+        #: The names of the object's attributes.
+        self.attributes = layout.attributes
+        places = {one.name: one for one in rows(name, layout, self.format)}
+        #: All fields, including those of parts, and all parts, by their names in the state.
+        self.fields = {name: one for name, one in places.items() if isinstance(one, Field)}
+        self.parts = {name: one for name, one in places.items() if isinstance(one, Part)}
+        #: The signatures of the commands, by their names in the log.
+        self.commands = layout.commands_in(version, format)
+        #: The signatures of the parts' commands, by names such as `locks.acquire`.
+        self.part_commands = {
+            f"{part.name}.{name}": signature
+            for part in self.parts.values()
+            for name, signature in part.layout.commands_in(version, format).items()
+        }
+        layouts = {"": layout} | {f"{part.name}.": part.layout for part in self.parts.values()}
+        #: The alarm handlers with `@command`, by their names as commands, each with its first `changed=`, or 0.
+        self.alarm_handlers = {
+            prefix + ALARM_HANDLER: min(one.changes[ALARM_HANDLER], default=0)
+            for prefix, one in layouts.items()
+            if one.marks_alarm_handler
+        }
+        if format is not None:
+            for handler in private_handlers:
+                self.commands.pop(handler, None)
+                self.part_commands.pop(handler, None)
+        self._in_format: dict[int, Interface] = {} if format is None else {format: self}
+
+    def in_format(self, format: int) -> Interface:
+        """Returns this version with the fields and commands of one library format."""
+        if format not in self._in_format:
+            self._in_format[format] = Interface(
+                self.cls, self.name, self.version, self.layout, format, self.private_handlers
+            )
+        return self._in_format[format]
+
+    def with_private_handlers(self, names: frozenset[str]) -> Interface:
+        """Returns this version for a cluster in which these alarm handlers are no commands."""
+        if names == self.private_handlers:
+            return self
+        return Interface(self.cls, self.name, self.version, self.layout, None, names)
+
+    def owners(self) -> Iterator[tuple[tuple[Part, ...], type[Any], Layout]]:
+        """Yields the path, class and layout of each part, inner ones first, and finally those of the class itself."""
+        for name in sorted(self.parts, key=lambda name: (-name.count("."), name)):
+            steps = name.split(".")
+            path = tuple(self.parts[".".join(steps[:end])] for end in range(1, len(steps) + 1))
+            yield path, path[-1].cls, path[-1].layout
+        yield (), self.cls, self.layout
+
+    @property
+    def has_hooks(self) -> bool:
+        """Whether methods run at the activation of this version."""
+        return any(self.version in layout.hooks for _, _, layout in self.owners())
+
+    @property
+    def digest(self) -> bytes:
+        """A hash of the version. Members compare it, so that no version is activated on which they disagree."""
+        return hash_of(self.in_format(1))
+
+    def beginning(self, command: str, version: int | None = None) -> bytes:
+        """Returns the prefix of every encoded call of the command: a four-element array, up to the arguments."""
+        return b"\x94" + b"".join(map(msgpack.encode, (self.name, version or self.version, command)))
+
+    def places(self) -> Iterator[tuple[str, str]]:
+        """Yields the name of each field and part, with the name of its parent part, or `""` at the top level."""
+        for name in (*self.fields, *self.parts):
+            yield name, name.rpartition(".")[0]
+
+    def described(self) -> dict[str, Any]:
+        """Returns the description stored in a state's head, which other nodes compare with their own."""
+        fields = {name: field.kind.text for name, field in self.fields.items()}
+        fields |= {name: part.text for name, part in self.parts.items()}
+        commands = self.commands | self.part_commands
+        return {
+            "class": self.name,
+            "version": self.version,
+            "fields": dict(sorted(fields.items())),
+            "commands": {name: signature.text for name, signature in sorted(commands.items())},
+        }
+
+
+class Declared(NamedTuple):
+    """The keyword arguments and metadata of a `class` statement that derives from `Replicated`."""
+
+    name: str
+    version: int
+    before: type[Any] | None
+    activate: str | None
+    #: The local names of the function in which the class was defined.
+    names: dict[str, Any]
+    #: The layout of the class and its interfaces by version, including those of older classes. Both are empty until the
+    #: class has been inspected.
+    layouts: list[Layout]
+    versions: dict[int, Interface]
+    #: The versions that the class covers although no marker names them, because a `changed=` has been raised since.
+    gaps: set[int]
+
+
+#: The classes whose fields this thread is inspecting. Threads may inspect a class at the same time, and then all use the
+#: first result.
+_BEING_INSPECTED: Final[ContextVar[tuple[type[Any], ...]]] = ContextVar("being_inspected", default=())
+
+
+def _layout_of(cls: type[Any]) -> Layout:
+    """Returns the fields and commands of the class. Raises `NameError` for a type that is not defined
+    yet."""
+    declared: Declared = cls.__raftify__
+    if not declared.layouts:
+        if cls in _BEING_INSPECTED.get():
+            raise TypeError(
+                f"{cls.__name__} contains itself as a part, which is not supported; store the objects in one dict, "
+                "and refer to children by key"
+            )
+        token = _BEING_INSPECTED.set((*_BEING_INSPECTED.get(), cls))
+        try:
+            declared.layouts.append(_look_into(cls, declared.names))
+        finally:
+            _BEING_INSPECTED.reset(token)
+        declared.names.clear()
+    return declared.layouts[0]
+
+
+def _check_bound(cls: type[Any]) -> None:
+    if parameters := open_parameters(cls):
+        raise TypeError(
+            f"{cls.__name__} does not bind the type parameter {parameters[0]}; define a subclass that does, as in "
+            f"`class Numbers({cls.__name__}[int])`"
+        )
+
+
+def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any]) -> Signature:
+    """Returns the signature of one method. Raises `NameError` for a type that is not defined yet."""
+    if method.signature is None:
+        _check_bound(cls)
+        given = {} if method.home is None else types_given(cls).get(method.home, {})
+        hints = method_hints(method.function, method.home or cls, cls.__raftify__.names)
+        hints = {name: filled(one, given) for name, one in hints.items()}
+        if attribute == ALARM_HANDLER and _marks_alarm_handler(cls):  # a marker must not require annotations
+            hints = dict.fromkeys(inspect.signature(method.function).parameters, str) | {"return": type(None)} | hints
+        frees_space = isinstance(method, Command) and method.frees_space
+        signature = Signature.declare(
+            f"{cls.__name__}.{attribute}", cls.__raftify__.name, method.function, hints, frees_space
+        )
+        method.signature = method.signature or signature  # another thread may have finished first
+    return method.signature
+
+
+def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
+    _check_bound(cls)
+    hints, given = field_hints(cls, names), types_given(cls)
+    if RESERVED_ATTRIBUTE in hints:
+        raise _ours(cls)
+    fields: dict[str, Kind] = {}
+    parts: dict[str, Part] = {}
+    added: dict[str, Added] = {}
+    marked: dict[str, Marked] = {}
+    marks: dict[int, str] = {}
+    removed: dict[str, range] = {}
+    derived: dict[str, Callable[[], Any]] = {}
+    tables: dict[str, TableType] = {}
+    for field, annotation in hints.items():
+        where = f"{cls.__name__}.{field}"
+        if typing.get_origin(annotation) is ClassVar or annotation is ClassVar:
+            continue
+        if typing.get_origin(annotation) is Final or annotation is Final:
+            raise TypeError(
+                f"{where}: Final is ambiguous, because it could mark a field or a constant; for a constant, write "
+                f"`{field}: ClassVar[…] = …`"
+            )
+        annotation, new = additions.split_marker(annotation)
+        annotation, marker = additions.split_marker(annotation, (Added, Removed, Derived))
+        if isinstance(marker, Derived):
+            derived[field] = marker.default
+            continue
+        if isinstance(marker, Removed):
+            removed[field] = range(marker.since, marker.format)
+        elif marker is not None:
+            added[field] = marker
+        annotation = filled(annotation, given[home_of(cls, field)])
+        if (part := _part(where, field, annotation)) is not None:
+            if field in removed:
+                raise TypeError(f"{where}: a library format can remove the fields of a part, but not the part")
+            parts[field] = part
+            marks |= part.layout.marks
+            marks |= {} if part.key is None else dict.fromkeys(part.key.marks, f"a key of {where}")
+        else:
+            if (
+                isinstance(origin := typing.get_origin(annotation) or annotation, type)
+                and TableBackedMapping in origin.__mro__
+            ):
+                tables[field] = TableType(where, annotation)
+                annotation = tables[field].as_dict
+                if field in added:
+                    added[field] = added[field]._replace(default=tables[field].new)
+            fields[field] = look_at(where, annotation)
+            marks |= {version: f"{name} in {where}" for version, name in fields[field].marks.items()}
+        if new is not None:
+            marks[new.version] = where
+            default: Callable[[], Any]
+            if field in tables:
+                default = tables[field].new
+            else:
+                default = _default_of(cls, field, new.version, fields[field]) if part is None else _new_part(part)
+            marked[field] = Marked(new.version, default)
+    if tables:
+        declared_fields_only(cls)
+    commands: dict[str, Signature] = {}
+    since: dict[str, int] = {}
+    formats: dict[str, range] = {}
+    changes: dict[str, tuple[int, ...]] = {}
+    for attribute, method in _methods_of(cls).items():
+        where = f"{cls.__name__}.{attribute}"
+        if attribute in hints:
+            raise TypeError(f"{where} is both a field and a {method.what}; rename one of them")
+        signature = _signature_in(cls, attribute, method)
+        declared = (*method._changes, None if isinstance(method, Command) else method.since)
+        marks |= {mark: where for mark in (*signature.marks, *declared) if mark is not None}
+        if isinstance(method, Command):
+            if method.name in commands:
+                raise TypeError(f"{where}: another command already uses the name {method.name!r} in the log")
+            commands[method.name] = signature
+            changes[method.name] = method._changes
+            if method.since is not None:
+                since[method.name] = method.since
+            if method.formats is not None:
+                formats[method.name] = method.formats
+    special = {*marked, *added, *removed, *tables}
+    initial = _class_defaults(cls, [name for name in fields if name not in special])
+    hooks = _hooks_of(cls)
+    marks |= {version: f"{cls.__name__}.{functions[0].__name__}" for version, functions in hooks.items()}
+    return Layout(
+        fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables, initial, changes, hooks,
+        _marks_alarm_handler(cls),
+    )  # fmt: skip
+
+
+def _hooks_of(cls: type[Any]) -> dict[int, list[Callable[[Any], None]]]:
+    attributes = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
+    hooks: dict[int, list[Callable[[Any], None]]] = {}
+    for value in attributes.values():
+        function = value.function if isinstance(value, Method) else value
+        if isinstance(function, types.FunctionType):
+            for version in getattr(function, ACTIVATION_VERSION, ()):
+                hooks.setdefault(version, []).append(function)
+    return hooks
+
+
+def _marks_alarm_handler(cls: type[Any]) -> bool:
+    handler = inspect.getattr_static(cls, ALARM_HANDLER, None)
+    is_timed = any(ALARM_HANDLER in vars(base) and base.__module__.startswith("raftify_ffi.") for base in cls.__mro__)
+    if not (is_timed and isinstance(handler, Command)):
+        return False
+    return handler.since is None and handler._given is None
+
+
+def _class_defaults(cls: type[Any], names: list[str]) -> dict[str, Any]:
+    """Returns the immutable values that the class body gives these fields."""
+    values = {name: inspect.getattr_static(cls, name, dataclasses.MISSING) for name in names}
+    return {name: value for name, value in values.items() if is_immutable(value)}
+
+
+def _default_of(cls: type[Any], name: str, version: int, kind: Kind) -> Callable[[], Any]:
+    """Returns a function that creates the default of an added field. Each object gets its own copy."""
+    value = getattr(cls, name, getattr(cls, "__dataclass_fields__", {}).get(name, dataclasses.MISSING))
+    if isinstance(value, dataclasses.Field):
+        factory = additions.factory_of(value)
+    else:
+        factory = None if value is dataclasses.MISSING else lambda: value
+    (addition,) = additions.added(f"{cls.__name__}.{name}", name, version, kind.annotation, factory, ())
+    return functools.partial(msgpack.Decoder(kind.annotation).decode, addition.default.data)
+
+
+def _new_part(part: Part) -> Callable[[], Any]:
+    if part.key is None and not needs_no_arguments(part.cls):
+        raise TypeError(
+            f"{part.where} is added to an existing state, so {part.cls.__name__}() must work without arguments"
+        )
+    return part.cls if part.key is None else dict
+
+
+def _part(where: str, field: str, annotation: Any) -> Part | None:
+    """Returns the `Part` for a field, or None if the field is not a part."""
+    key = None
+    if typing.get_origin(annotation) is dict:
+        key, annotation = typing.get_args(annotation)
+    if typing.get_origin(annotation) is not None or not isinstance(annotation, type):
+        return None
+    if not issubclass(annotation, Replicated):
+        return None
+    layout, kind = layout_of(annotation), annotation.__name__
+    declared = annotation.__raftify__
+    if declared.version != 1 or declared.before is not None or declared.activate is not None:
+        raise TypeError(
+            f"{where}: a part uses the version of its enclosing class; remove version=, before= and activate= from "
+            f"{kind}"
+        )
+    if not layout.attributes:
+        raise TypeError(
+            f"{where}: a part must have at least one field, but {kind} has none; use plain functions instead"
+        )
+    for name in layout.attributes:
+        if isinstance(getattr(annotation, name, None), types.MemberDescriptorType):
+            raise TypeError(f"{where}: {kind} uses __slots__ or slots=True, which is not supported; remove it")
+    keys = None if key is None else look_at(where, key)
+    if keys is not None and keys.nans:
+        raise TypeError(f"{where}: the key of a part cannot be a float or a Decimal, because NaN never equals a key")
+    return Part(where, field, declared_fields_only(annotation), layout, keys)
+
+
+def declared_fields_only(cls: type[T]) -> type[T]:
+    """Makes a class reject undeclared attributes, and convert what is assigned to its tables.
+
+    The kit's parts call this when they are defined. They and applications' subclasses must behave the same
+    whether or not this process has inspected `SharedState`.
+    """
+    if cls.__setattr__ is object.__setattr__:
+        cls.__setattr__ = _set_declared  # type: ignore[method-assign]
+    return cls
+
+
+def _set_declared(part: Any, name: str, value: Any) -> None:
+    """Sets an attribute of a part. Rejects undeclared attributes, because snapshots would omit them and nodes would
+    diverge after a restart.
+    """
+    if name not in part.__dict__ or isinstance(part.__dict__[name], TableBacked):
+        layout = layout_of(type(part))
+        if name not in layout.attributes:
+            text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
+            text = message_in(part.raft._format, text, kind=type(part).__name__, name=name)
+            # The outcome of a command must have the same text in every release.
+            raise AttributeError(f"{text}. {NOT_STATE_ADVICE}" if type(part.raft) is MomentAlone else text)
+        if name in layout.tables:
+            old = None if is_lost(part.raft, ORDERED_TABLE_FORMAT) else part.__dict__.get(name)
+            value = layout.tables[name].replacement(old, value)
+    object.__setattr__(part, name, value)
+
+
+def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
+    """Returns the interfaces of all versions that the class covers, oldest first."""
+    name, version, before = declared.name, declared.version, declared.before
+    layout = _layout_of(cls)
+    parts = [one.layout for one in rows(name, layout, 1) if isinstance(one, Part)]
+    since = set(layout.since.values())
+    marks = {mark for part in parts for mark in part.since.values()} | set(layout.marks)
+    older = {} if before is None else dict(versions_of(before))
+
+    # Raising a `changed=` may remove the only marker of a version.
+    changes = [marked[0] for one in (layout, *parts) for marked in one.changes.values() if marked]
+    first = max(older) + 2 if older else min(marks | since, default=version)
+    declared.gaps.update(set(range(first, max(changes, default=0))) - marks - since)
+    lowest = lowest_version(cls, version, max(older, default=0), since, marks | declared.gaps)
+    if before is not None and lowest != max(older) + 1:
+        raise TypeError(_wrong_before(cls, version, before))
+    for number in range(lowest, version + 1):
+        older[number] = Interface(cls, name, number, layout.at(number))
+    return older
+
+
+def _ours(cls: type[Any]) -> TypeError:
+    return TypeError(
+        f"{cls.__name__}.{RESERVED_ATTRIBUTE} is reserved: it provides now, index and random in commands; choose another name"
+    )
+
+
+def _methods_of(cls: type[Any]) -> dict[str, Method[Any, Any, Any]]:
+    # Not `getattr`: on Python 3.14 it would evaluate `__annotations__`, whose names may not be defined yet.
+    found = {name: inspect.getattr_static(cls, name, None) for name in dir(cls)}
+    return {name: method for name, method in found.items() if isinstance(method, Method)}
+
+
+class Replicated:
+    """The base class for a replicated state machine.
+
+    Annotated fields are the replicated state. Give each an immutable default, or set it in `__init__`.
+
+    `@command` methods change the state, and `@query` methods read it. Commands
+    run on every node in the same order, so they must be deterministic. Use `self.raft.now` and `self.raft.random`
+    instead of the system's clock and random numbers.
+
+    The `class` statement takes these keywords:
+
+    - `name="Accounts"`: the class's name in the log. Set it to the old name when you rename the class.
+    - `version=2`: the version of the fields and commands. The cluster keeps running its active version until you
+      call `set_version`.
+      Mark what the version adds with `Since(2)` or `since=2`.
+    - `before=AccountsV1`: for other changes, the class of the previous version.
+      It runs all commands up to the activation of the new
+      version, also when the log is replayed. Fields whose types are equal or wider are then carried over, and
+      `upgrade(old)` sets the others.
+    - `activate="auto"`: activates the new version as soon as every member reports that it supports it.
+
+    Example:
+        ```python
+        class Accounts(Replicated):
+            balances: dict[str, int]
+
+            def __init__(self) -> None:
+                self.balances = {}
+
+            @command
+            def deposit(self, name: str, amount: int) -> None:
+                self.balances[name] = self.balances.get(name, 0) + amount
+
+            @query
+            def total(self) -> int:
+                return sum(self.balances.values())
+        ```
+    """
+
+    __raftify__: ClassVar[Declared]
+
+    def __init_subclass__(
+        cls,
+        *,
+        name: str | None = None,
+        version: int = 1,
+        before: type[Any] | None = None,
+        activate: str | None = None,
+        **more: Any,
+    ) -> None:
+        super().__init_subclass__(**more)
+        kind = cls.__name__
+        if name is not None and (not isinstance(name, str) or not name):
+            raise TypeError(f"class {kind}(name={name!r}): name must be a non-empty string")
+        if type(version) is not int or version < 1:
+            raise TypeError(f"class {kind}(version={version!r}): version must be an integer of at least 1")
+        if activate not in (None, "auto"):
+            raise TypeError(f'class {kind}(activate={activate!r}): activate must be "auto" or omitted')
+        name = kind if name is None else name
+        if name == LIBRARY:
+            raise TypeError(f"class {kind}: the name {LIBRARY!r} is reserved for the library; choose another name")
+        if before is not None:
+            _check_before(cls, name, version, before)
+        if RESERVED_ATTRIBUTE in cls.__dict__:
+            raise _ours(cls)
+        for attribute, method in _methods_of(cls).items():
+            if method.owner is None:
+                method.owner = cls
+            else:
+                setattr(cls, attribute, method.of(cls))
+        # Types defined in the enclosing function are only visible there.
+        cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {}, set())
+        # Applications get their errors now. The library's own classes have none, and are inspected on first use.
+        if cls.__module__.startswith("raftify_ffi.") or open_parameters(cls):
+            return
+        try:
+            # The `since=` markers of a part refer to versions of the class that contains it.
+            if _layout_of(cls).since and version == 1:
+                return
+            _versions_of(cls)
+        except NameError:
+            pass  # a forward reference, so the class is inspected on first use
+
+    @property
+    def raft(self) -> Moment:
+        """The context of the running command, which is identical on every node: `now`, `index` and `random`."""
+        moment: Moment = self.__dict__[RESERVED_ATTRIBUTE]
+        return moment
+
+    def _finish_loading(self) -> Iterator[None]:
+        """Builds `Derived` attributes in short steps, after the whole state has been read. An override must call this
+        too, because an application's class may combine several of the kit's.
+        """
+        return iter(())
+
+    if not TYPE_CHECKING:  # hidden because type checkers would accept any arguments, and editors would lose the class
+
+        def __new__(cls, *arguments, **named):
+            self = super().__new__(cls)
+            self.__dict__[RESERVED_ATTRIBUTE] = RUNNING.moment or MomentAlone()
+            if cls is not Replicated:
+                _set_defaults(self)
+            return self
+
+
+def _set_defaults(state: Any) -> None:
+    """Gives a new object the defaults of its fields, so that `__init__` need not set them."""
+    declared: Declared = state.__raftify__
+    if not declared.layouts:
+        with suppress(TypeError):  # reported when the class is used on a node
+            layout_of(type(state))
+    for layout in declared.layouts:
+        state.__dict__.update(layout.class_defaults(type(state)))
+        for name, marked in layout.marked.items():
+            state.__dict__[name] = marked.default()
+        if layout.added or layout.derived:
+            state.__dict__.update(layout.defaults(1), **{name: default() for name, default in layout.derived.items()})
+        if type(moment := state.__dict__[RESERVED_ATTRIBUTE]) is MomentAlone and moment is not RUNNING.moment:
+            moment.version = max([declared.version, *layout.marks])
+
+
+def _wrong_before(cls: type[Any], version: int, before: type[Any]) -> str:
+    old = before.__raftify__.version
+    return (
+        f"class {cls.__name__}(version={version}, before={before.__name__}): {before.__name__} has version {old}, "
+        f"so this class must have version {old + 1}, or mark what each later version added with `Since` or `since=`"
+    )
+
+
+def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
+    kind = cls.__name__
+    if not isinstance(before, type) or not issubclass(before, Replicated) or before is Replicated:
+        raise TypeError(
+            f"class {kind}(before={before!r}): before must be the previous version's class, a subclass of Replicated"
+        )
+    old = before.__raftify__
+    if old.version >= version:
+        raise TypeError(_wrong_before(cls, version, before))
+    if old.name != name:
+        raise TypeError(
+            f"class {kind}(before={before.__name__}): both classes must have the same name in the log, but the old "
+            f"one is {old.name!r} and the new one is {name!r}; write `class {before.__name__}(…, name={name!r})`"
+        )
+
+
+def versions_of(cls: type[Any]) -> dict[int, Interface]:
+    """Returns the interfaces of all versions that the class covers, oldest first. Raises `TypeError` if the class is
+    invalid.
+    """
+    return _named(cls, _versions_of)
+
+
+def in_format(interfaces: dict[int, Interface], format: int) -> dict[int, Interface]:
+    """Returns the same versions with the fields and commands of one library format."""
+    return {version: one.in_format(format) for version, one in interfaces.items()}
+
+
+def layout_of(cls: type[Any]) -> Layout:
+    """Returns the fields and commands of a class, which may be a part. Raises `TypeError` if the class is invalid."""
+    return _named(cls, _layout_of)
+
+
+def _named(cls: type[Any], look: Callable[[type[Any]], T]) -> T:
+    if cls is Replicated:
+        raise TypeError("Replicated is a base class; define a subclass and use that instead")
+    try:
+        return look(cls)
+    except NameError as error:
+        raise TypeError(
+            f"{cls.__name__} uses {error.name} in an annotation, but that name is not defined at runtime; import it "
+            "outside of `if TYPE_CHECKING:`"
+        ) from None
+
+
+def _versions_of(cls: type[Any]) -> dict[int, Interface]:
+    """Like `versions_of`, but raises `NameError` for a type that is not defined yet."""
+    declared: Declared = cls.__raftify__
+    if not declared.versions:
+        declared.versions.update(_look_at(cls, declared) | declared.versions)
+        if declared.before is not None:
+            previous = declared.before.__raftify__.version
+            old, new = declared.versions[previous], declared.versions[previous + 1]
+            try:
+                check_upgrade(cls, declared.before, old, new)
+            except TypeError:
+                declared.versions.clear()
+                raise
+    return declared.versions
+
+
+def interface_of(cls: type[Any]) -> Interface:
+    """Returns the interface of the class's newest version."""
+    return versions_of(cls)[cls.__raftify__.version]
+
+
+def signature_of(method: Method[Any, Any, Any]) -> Signature:
+    """Returns a method's signature, without inspecting the rest of its class."""
+    if method.signature is not None:
+        return method.signature
+    if method.owner is None:
+        raise TypeError(f"{method.__name__} is a {method.what}, so it must be defined in a subclass of Replicated")
+    return _named(method.owner, functools.partial(_signature_in, attribute=method.__name__, method=method))
+
+
+def _home_that_sets(cls: type[Any], field: str) -> str:
+    """Returns the name of the base class that declares this field, if `cls` overrides its `__init__`."""
+    home = home_of(cls, field)
+    return home.__name__ if home is not cls and "__init__" in home.__dict__ and "__init__" in cls.__dict__ else ""
+
+
+def check_fields(state: Any, interface: Interface) -> None:
+    """Raises `TypeError` unless `__init__` set exactly the declared fields."""
+    have, want = state.__dict__.keys() - {RESERVED_ATTRIBUTE}, interface.attributes
+    kind = interface.cls.__name__
+    if more := sorted(have - want):
+        raise TypeError(
+            f"{kind}.{more[0]} is set but not declared, so snapshots would not include it; add `{more[0]}: <type>` to "
+            f"the class. {NOT_STATE_ADVICE}"
+        )
+    if missing := sorted(want - have):
+        shared = getattr(interface.cls, missing[0], None)
+        if isinstance(shared, types.MemberDescriptorType):
+            raise TypeError(f"{kind} uses __slots__ or slots=True, which is not supported; remove it")
+        has = "no value" if shared is None else "only a class-level value, which all instances share"
+        cure = "set it in __init__, or decorate the class with @dataclass"
+        if shared is not None:
+            cure += f"; for a constant, write `{missing[0]}: ClassVar[…] = …`"
+        if home := _home_that_sets(interface.cls, missing[0]):
+            cure = f"{home} sets it, so call super().__init__() at the start of {kind}.__init__"
+        raise TypeError(f"{kind}.{missing[0]} is declared but has {has}; {cure}")

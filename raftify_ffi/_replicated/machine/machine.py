@@ -1,0 +1,563 @@
+"""The store for a state machine written as a class.
+
+The log begins with an initial state, which the first leader proposes (`_node/initial_state.py`). The first one in the
+log wins, whichever node wrote it, and later ones are ignored. All nodes therefore start from the same result of
+`__init__`, whatever code each of them runs.
+
+`Machine` holds the state and runs commands on it. `dispatch.py` finds the command of an entry, `queries.py` answers
+queries, `versions/activation.py` builds the state of a new version, and `snapshot/rows.py` writes and reads snapshots.
+
+The engine decides at which entry another class version becomes active, and never asks an application to run a version
+that it does not support (S22, versions). `upgrade` builds the new state at that entry. The state's head records its
+actual version, which is still the old one if the upgrade failed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from ..._apply.faults import LocalFault, has_memory, is_node_fault
+from ..._capacity.admission import WorkShare
+from ..._capacity.limits import Limits
+from ..._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
+from ..._errors import InvalidConfig, Refused, WrongDirectory
+from ..._ffi.logs import raft_log
+from ..._model.call_format import is_call
+from ..._model.digests import StateDigest
+from ..._model.prepare import PrepareBatch, Verdict
+from ..._model.status import ShareStatus
+from ..._model.store import Applied, placed
+from ..._model.store_interface import Apply, Batch, Digests, Quota, Store
+from ..._model.store_kind import CLASS_PREFIX
+from ..._model.store_requests import ENTRY_POSITION
+from ..._util.latch import Latch
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
+from ..definition.alarm_handlers import interfaces_for_activation, interfaces_for_state, undecided_handlers
+from ..definition.hashes import possible_hashes, undecorated_by_hash
+from ..definition.part_paths import PartMethod, Recent, ResolvedPath
+from ..definition.replicated import Interface, Replicated, check_fields, in_format, versions_of
+from ..definition.signature import Signature, wrong_call
+from ..definition.upgrades import check_marks
+from ..digest.passes import DIGEST_VERSION, ClassDigests
+from ..formats import CARRY_OVER_FORMAT, INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
+from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
+from ..snapshot.chunks import ROW
+from ..snapshot.rows import Pacer, Reading, head_of, snapshot_of, whole
+from ..timed import timed_parts
+from ..versions.class_checks import enums_of, warnings_of
+from ..versions.history import Versions
+from ..versions.requested_format import activation_formats, activation_obstacles, requested_format
+from .dispatch import Dispatcher
+from .inactive_fields import Drafts, guard_fields
+from .next_state import activate, saved_state
+from .queries import answer_query
+from .row_defaults import row_defaults, use_row_defaults
+from .verdicts import frees_space, judge
+from .watch_index import Watched
+
+#: The arguments of entries smaller than this are copied. Larger entries use a memoryview.
+_MAX_COPY_BYTES: Final = 4096
+#: The maximum number of versions that a node can announce.
+_MAX_VERSIONS: Final = 64
+
+
+class CodeChecks(Protocol):
+    """Compares the application's code with other code that has applied the log (`_node/changed_code.py`). The methods
+    that check raise `WrongDirectory` to stop the node.
+    """
+
+    #: Whether `check_cluster` must pass before the next entry is applied.
+    needs_cluster: bool
+
+    async def check_cluster(self, version: int) -> None: ...
+
+    async def check_snapshot(self, version: int) -> None: ...
+
+    def check_state(self, interface: Interface, head: dict[str, Any]) -> None: ...
+
+    def check_activation(self, version: int, index: int) -> None: ...
+
+    def record_activation(self, version: int, index: int, *, has_failed: bool) -> None: ...
+
+    def obstacle_to(self, version: int) -> str:
+        """Returns why the members are not ready for a version, or `""`. May be called from any thread."""
+
+
+class Machine(Store, Digests, Quota, ShareOwner):
+    """Holds the state object of the active version. The object is only replaced when another version is activated; a
+    restore sets its fields in place.
+    """
+
+    activates_format = False
+    reserved_prefix = INTERNAL_PREFIX
+    queries_on_thread = True
+    digest_version = DIGEST_VERSION
+    in_memory = True
+    work: WorkShare
+    watched: Watched
+    #: Exists once there is a state.
+    _dispatcher: Dispatcher
+
+    def __init__(self, state: Replicated) -> None:
+        #: The interfaces of all versions: as callers see them, and in the library format of the last command.
+        self.declared = versions_of(type(state))
+        self.interfaces = in_format(self.declared, 1)
+        #: The interface of the active version, or of the newest version until there is a state.
+        self.interface = self.interfaces[max(self.interfaces)]
+        check_marks(self.interface)
+        lost: dict[str, str] = {}
+        try:
+            check_fields(state, self.interface)
+            #: The paths to the parts that set alarms, by version.
+            self.timed = {version: timed_parts(one) for version, one in self.declared.items()}
+            #: The first log entry, in case this node bootstraps the cluster.
+            self.first = whole(self.interface, state, lost)
+        except TypeError as error:
+            raise InvalidConfig(f"store: {error}", field="store", value=state) from None
+        #: The reasons why this node refuses to bootstrap a new cluster.
+        self.problems = [f"after __init__, {text}" for text in lost.values()]
+        #: Set when this node leads a new cluster and has refused to bootstrap it.
+        self.rejected: Latch[InvalidConfig] = Latch()
+        #: The warnings that have already been logged.
+        self._warned: set[str] = set()
+        #: The object passed to the node. It holds the state of the newest version.
+        self._own = state
+        self.state = state
+        self.versions = Versions.first(self.interfaces)
+        self._moment = Moment()
+        self._moment._format = 1
+        state.__dict__[RESERVED_ATTRIBUTE] = self._moment
+        share(self._moment, state)
+        self._attributes = len(state.__dict__)
+        self.kind = f"{CLASS_PREFIX}{self.interface.name}"
+        hashes = tuple((number, one.digest[:8].hex()) for number, one in self.interfaces.items())
+        self.supported_versions = hashes[-_MAX_VERSIONS:]
+        self.possible_hashes = {number: possible_hashes(one) for number, one in self.declared.items()}
+        self.obstacles = activation_obstacles(type(state))
+        #: The node sets this.
+        self.code_checks: CodeChecks | None = None
+        #: Returns the hash that the entry at an index has activated, or `""`. The node sets it.
+        self.activated_hash: Callable[[int], Awaitable[str]] | None = None
+        self.activates_versions = type(state).__raftify__.activate == "auto"
+        self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
+        self.activation_formats = activation_formats(type(state))
+        if CARRY_OVER_FORMAT in self.activation_formats.values():
+            self.joining_format = CARRY_OVER_FORMAT
+        self.digests = self.quota = self
+        self.watched = Watched(self, self._moment)
+        #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
+        self.repair_index: Callable[[], int] = int
+        self._digests = ClassDigests()
+        self.size = StateSize(lambda: self.state, lambda: self._moment.index)
+        self.limits = Limits(self.size.accounts, self.size)
+        self.use_plan(AMPLE_PLAN)
+        #: Caches the queries that this process has recently called, for the active version.
+        self.query_routes = Recent()
+        #: Caches the recently called methods of parts, whether they were called on this node or through the log.
+        self.part_methods = Recent()
+        #: Whether this node has received the cluster's state.
+        self.has_begun = False
+        #: Lets tasks wait until `has_begun` is true.
+        self.begun: Latch[None] = Latch()
+        #: The first command that arrived before any state and is not a method call.
+        self.foreign: Applied | None = None
+        #: The reason why there is no state yet, if known.
+        self.obstacle = ""
+        #: Set when a snapshot must replace the entry at which an upgrade failed. Otherwise a node with fixed code would
+        #: succeed there on replay, and diverge from the others. Also set when a snapshot is needed to record the names
+        #: of the enums, or the defaults of tables' rows.
+        self.snapshot_is_due = asyncio.Event()
+        #: Whether the state has fields that the active version lacks.
+        self._has_inactive = False
+        #: The last index that an earlier run may have applied with different application code, and the function that
+        #: compares the code of each command up to there (`_node/changed_code.py`).
+        self._replays_until = 0
+        self._on_replay: Callable[[str | None, int], None] = lambda name, index: None
+
+    @property
+    def index(self) -> int:
+        """The index of the last command."""
+        return self._moment.index
+
+    @property
+    def alarmed(self) -> asyncio.Event:
+        """Set when the state's alarms need to be checked."""
+        return self._moment._alarmed
+
+    def watch_replay(self, until: int, on_replay: Callable[[str | None, int], None]) -> None:
+        """Calls `on_replay` with the name and index of each command up to `until`, and with None after a restore."""
+        self._replays_until, self._on_replay = until, on_replay
+
+    def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod:
+        """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
+        return PartMethod(target, signature, self._moment, path)
+
+    def query(self, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
+        return answer_query(self, data, ended)
+
+    def use_plan(self, plan: NodePlan) -> None:
+        self.work = WorkShare(plan.memory)
+        self.judged_command_size = plan.memory.small_command
+
+    def shares(self) -> list[ShareStatus]:
+        work, quota = self.work, self.size.limit
+        return [
+            ShareStatus("memory", "state", with_headroom(quota or work.plan.state_quota), self.state_size()),
+            ShareStatus("memory", "work", work.plan.work, work.used),
+            ShareStatus("memory", "histories", work.plan.histories, self.size.accounts.history_bytes()),
+        ]
+
+    def release_state(self) -> None:
+        self._digests.abandon_pass()
+        self.limits.eviction.forget_sweeps()
+        self.size.abandon_walk()
+        # Each of these refers to the state, and is kept alive by a reference cycle.
+        for holder in (self.size.accounts, self.size, self.limits, self):
+            vars(holder).clear()
+
+    def state_size(self) -> int:
+        return self.size.estimate()
+
+    def room(self) -> int | None:
+        return self.limits.room()
+
+    def judge(self, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
+        return judge(self, batch, is_exempt)
+
+    def frees_space(self, command: bytes) -> bool:
+        return frees_space(self, command)
+
+    async def digest(self, cursor: bytes) -> StateDigest:
+        """Hashes a slice of the state, for comparison with the other nodes."""
+        if not self.has_begun:
+            return StateDigest([])
+        return await self._digests.digest(self.interface, self.state, cursor)
+
+    # ---- commands ----------------------------------------------------------------------------------------------------
+
+    def apply(self, entry: bytes, applied: Applied) -> bytes:
+        """Applies a single command, as a batch of its own."""
+        return self._enter_batch(Batch.of((entry, applied)))(entry)
+
+    def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
+        if self.size.is_copying or (self.code_checks is not None and self.code_checks.needs_cluster):
+            return self._enter_batch_later(batch)
+        return self._enter_batch(batch)
+
+    async def _enter_batch_later(self, batch: Batch) -> Apply:
+        if self.code_checks is not None:
+            await self.code_checks.check_cluster(batch.version)
+        if self.size.is_copying:
+            await self.size.finish_copy()
+        return self._enter_batch(batch)
+
+    def _enter_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
+        positions = ENTRY_POSITION.iter_unpack(batch.table)
+        if self.has_begun:
+            return self._applier(positions, batch.format)
+
+        def apply_before_state(entry: bytes) -> bytes:
+            if self.has_begun:  # an earlier entry of this batch was the initial state
+                return self._applier(positions, batch.format)(entry)
+            index, term, time_us = next(positions)
+            return self._begin(entry, placed(batch.version, False, batch.format)(index, term, time_us / 1e6))
+
+        return apply_before_state
+
+    def _applier(self, positions: Iterator[tuple[int, int, int]], format: int) -> Callable[[bytes], bytes]:
+        """Returns the function that applies the commands at these positions. Every node runs it for every command, so
+        whatever cannot change within a batch is looked up here.
+        """
+        if format > self.interface.format:
+            self._raise_format(format)
+        moment, state, size, replays_until = self._moment, self.state, self.size, self._replays_until
+        dispatcher = self._dispatcher
+        name_at, signature_at = dispatcher.name_offset, dispatcher.by_prefix.get
+        has_inactive = self._has_inactive
+        is_shared = has_inactive or bool(self.interface.parts)
+
+        def apply(entry: bytes) -> bytes:
+            index, term, time_us = next(positions)
+            length = len(entry)
+            size.written += length + COMMAND_OVERHEAD_BYTES
+            # The byte at `name_at` is 0xA0 plus the length of the command's name, so the name ends at `end`. Calls from
+            # Python always start with such a prefix; other clients may encode the same call differently.
+            end = name_at + entry[name_at] - 0x9F if length > name_at else 0
+            signature: Signature | PartMethod | None = signature_at(entry[:end])
+            arguments: bytes | memoryview | msgspec.Raw
+            if signature is not None:
+                arguments = entry[end:] if length < _MAX_COPY_BYTES else memoryview(entry)[end:]
+            else:
+                signature, arguments = dispatcher.decode(entry, format)
+            attributes = state.__dict__  # a command may have replaced it
+            if attributes[RESERVED_ATTRIBUTE] is not moment:
+                raise self._shared_state_error()
+            moment.index, moment._term, moment.now = index, term, time_us / 1e6
+            moment._entry = entry
+            if index <= replays_until:
+                for name in dispatcher.fingerprint_names(signature):
+                    self._on_replay(name, index)
+            if is_shared:
+                RUNNING.moment = moment
+                if has_inactive:
+                    RUNNING.drafts = Drafts(moment.version)
+            try:
+                answer = signature.run(state, arguments)
+            except BaseException as error:
+                self._command_raised(signature, error)
+                raise
+            finally:
+                moment._entry = None
+                if is_shared:
+                    RUNNING.moment = None
+                    if has_inactive:
+                        RUNNING.drafts = None
+            if moment._changed is not None:
+                self.watched.ran(signature)
+            if len(attributes) != self._attributes and (strays := self._remove_undeclared()):
+                name, kind = strays[0], type(state).__name__
+                raise AttributeError(
+                    f"{signature.where} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
+                )
+            return answer
+
+        return apply
+
+    def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
+        """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
+        self._remove_undeclared()
+        if isinstance(error, Refused):
+            if self.interface.format >= REFUSED_SUBCLASS_FORMAT:
+                error._include_subclass()
+            if self._moment._changed is not None:
+                self.watched.ran(signature)
+        if isinstance(error, MemoryError) and has_memory():
+            raise ValueError(f"{signature.where} needs more memory than this node has") from None
+
+    def _raise_format(self, format: int) -> None:
+        if format > self._moment._format and self.has_begun:
+            self._enter(self.declared[self.interface.version].in_format(format), self.state)
+
+    def _shared_state_error(self) -> WrongDirectory:
+        kind = type(self.state).__name__
+        return WrongDirectory(
+            f"this node's {kind} object was also passed to another node; create a separate {kind}() for each node"
+        )
+
+    def _remove_undeclared(self) -> list[str]:
+        """Removes attributes that a snapshot would not contain, and returns their names. This happens immediately and
+        identically on every node.
+        """
+        state, known = self.state.__dict__, self.interface.attributes
+        # Queries on other threads may add attributes concurrently.
+        strays = [name for name in list(state) if name not in known and name != RESERVED_ATTRIBUTE]
+        for name in strays:
+            state.pop(name, None)
+        self._attributes = len(state)
+        return strays
+
+    def forget_strays(self) -> None:
+        """Removes undeclared attributes that a query has set. Otherwise the next command would be blamed for them, on
+        this node only.
+        """
+        if len(self.state.__dict__) != self._attributes:
+            self._remove_undeclared()
+
+    # ---- versions ----------------------------------------------------------------------------------------------------
+
+    def obstacle_to_next_version(self) -> str:
+        """Returns why the next version must not be proposed, or `""`. May be called from any thread."""
+        version = self.interface.version + 1
+        if not self.has_begun or version not in self.declared:
+            return ""
+        return self.obstacles.get(version) or (self.code_checks.obstacle_to(version) if self.code_checks else "")
+
+    async def upgrade(self, version: int, index: int, format: int = 1) -> None:
+        """Upgrades to the version that is active from this index on. On failure, every node raises the same exception
+        and the state is unchanged.
+        """
+        self._moment.index = index
+        self._raise_format(format)
+        try:
+            while self.has_begun and self.interface.version < version:
+                await self._decide_alarm_handlers(index)
+                await self._checked_upgrade_to(self.interfaces[self.interface.version + 1], index)
+        except Exception:
+            self.snapshot_is_due.set()
+            raise
+
+    async def _decide_alarm_handlers(self, index: int) -> None:
+        """Lets the logged hash decide which new alarm handlers are commands, so that a replay agrees with the first run."""
+        new = self.declared[self.interface.version + 1]
+        if self.activated_hash is None or not (undecided := undecided_handlers(self.interface, new)):
+            return
+        by_hash = undecorated_by_hash(new.with_private_handlers(frozenset()))
+        undecorated = by_hash.get(await self.activated_hash(index), undecided)
+        self.declared = interfaces_for_activation(self.declared, self.interface, undecorated)
+        self.interfaces = in_format(self.declared, self.interface.format)
+
+    async def _checked_upgrade_to(self, new: Interface, index: int) -> None:
+        if self.code_checks is None:
+            return await self._upgrade_to(new)
+        await self.code_checks.check_cluster(self.interface.version)
+        self.code_checks.check_activation(new.version, index)
+        try:
+            await self._upgrade_to(new)
+        except Exception as error:
+            if not is_node_fault(error):
+                self.code_checks.record_activation(new.version, index, has_failed=True)
+            raise
+        self.code_checks.record_activation(new.version, index, has_failed=False)
+
+    async def _upgrade_to(self, new: Interface) -> None:
+        old = self.interface
+        old_state = self.state
+        recorded = self.versions.row_defaults
+        saved = await saved_state(old, new, old_state, self.versions, self._moment)
+        try:
+            state = await activate(old, new, old_state, self.versions, self._moment, self._object)
+        except Exception as error:
+            if saved and not is_node_fault(error):
+                await self._undo_activation(saved)
+            raise
+
+        use_row_defaults(new, state, self.versions.row_defaults)
+        self._enter(new, state)
+        if new.has_hooks or enums_of(new) != enums_of(old) or self.versions.row_defaults != recorded:
+            self.snapshot_is_due.set()
+
+    async def _undo_activation(self, saved: list[bytes]) -> None:
+        reading = Reading(self.declared, self._moment)
+        pacer = Pacer()
+        try:
+            for chunk in saved:
+                for _ in reading.take(chunk):
+                    await pacer.rest()
+            self._remove_undeclared()
+            self._replace_state(reading)
+        except Exception as error:
+            raise LocalFault(f"cannot restore the state from before the failed activation: {error!r}") from error
+
+    def _object(self, interface: Interface) -> Any:
+        """Returns an object for the state of that version."""
+        for state in (self.state, self._own):
+            if type(state) is interface.cls:
+                return state
+        kind: Any = interface.cls
+        state = kind.__new__(kind)
+        state.__dict__[RESERVED_ATTRIBUTE] = self._moment
+        return state
+
+    def _enter(self, interface: Interface, state: Any) -> None:
+        """Switches to this version, its library format and this state."""
+        self.interface, self.state = interface, state
+        self.interfaces, self._moment._format = in_format(self.declared, interface.format), interface.format
+        self._moment._strict, self._moment.version = self.versions.strict, interface.version
+        self._has_inactive = guard_fields(interface)
+        for warning in warnings_of(interface):
+            self.warn_once(warning, warning)
+        self.alarmed.set()  # the state may have alarms that no command has set on this node
+        self._attributes = len(state.__dict__)
+        self._dispatcher = Dispatcher(interface, self.versions, self._moment, self.part_methods)
+        self.part_methods.clear()
+        self.query_routes = Recent()
+        self.watched.forget()
+        self.limits.eviction.forget_sweeps()
+        self._digests.abandon_pass()
+        self.size.written += COMMAND_OVERHEAD_BYTES
+
+    # ---- the first state ---------------------------------------------------------------------------------------------
+
+    def _begin(self, entry: bytes, applied: Applied) -> bytes:
+        """Applies the initial state, or rejects an entry that precedes it."""
+        if not entry.startswith(ROW):
+            if self.foreign is None and not is_call(entry):
+                self.foreign = applied
+            raise Refused(f"{self.interface.name} has no state yet; retry the command", code="raftify.no_state")
+        try:
+            # A state from a later release stops this node. Bytes that are not a state at all stop no node.
+            version = head_of(entry)["version"]
+            if version != applied.version:
+                raise wrong_call(f"the initial state has version {version}, but version {applied.version} is active")
+            self.restore(entry)
+            self._moment.index, self._moment.now = applied.index, applied.time
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise wrong_call(f"cannot decode the initial state: {error}") from None
+        self._raise_format(applied.format)
+        return b""
+
+    # ---- snapshots ---------------------------------------------------------------------------------------------------
+
+    async def snapshot(self) -> AsyncIterator[bytes] | bytes:
+        if self.foreign is not None and not self.has_begun:
+            raise WrongDirectory(
+                f"cannot take a snapshot: the command at index {self.foreign.index} belongs to another application, "
+                "and its data would be lost"
+            )
+        if not self.has_begun:
+            return b""
+        return await snapshot_of(self.interface, self.state, self._moment, self.versions, self.warn_once)
+
+    def warn_once(self, key: str, text: str) -> None:
+        if key not in self._warned:
+            self._warned.add(key)
+            raft_log.warning("%s", text)
+
+    def restore(self, data: bytes) -> None:
+        """Restores a state in a single step."""
+        reading = Reading(self.declared, self._moment)
+        for _ in reading.take(data):
+            pass
+        self._install(reading)
+
+    async def restore_chunks(self, chunks: Any) -> None:
+        reading = Reading(self.declared, self._moment)
+        async with self.work.install():
+            await reading.take_all(chunks)
+            if reading.is_empty:
+                return
+            if self.code_checks is not None:
+                await self.code_checks.check_snapshot(reading.interface.version)
+            self._install(reading)
+
+    def _replace_state(self, reading: Reading) -> None:
+        head, interface = reading.head, reading.interface
+        versions = Versions(interface.version, head or {})
+        state = self._object(interface)
+        reading.into(state)  # raises if the state is incomplete
+        assert head is not None
+
+        recorded = versions.row_defaults
+        versions.row_defaults = row_defaults(interface, interface, recorded)
+        use_row_defaults(interface, state, versions.row_defaults)
+        is_unrecorded = head["index"] and versions.row_defaults.keys() != recorded.keys()
+        if is_unrecorded or (versions.enums is None and enums_of(interface)):
+            self.snapshot_is_due.set()
+
+        self.declared = interfaces_for_state(self.declared, head)
+        self.versions = versions
+        self._moment.index, self._moment.now = head["index"], head["time"] / 1e6
+        self.has_begun = True
+        self._enter(interface, state)
+        self.size.reset(reading.size)
+
+    def _install(self, reading: Reading) -> None:
+        """Replaces the state with a snapshot or an initial state that has been read."""
+        if self.code_checks is not None and reading.head is not None:
+            self.code_checks.check_state(reading.interface, reading.head)
+        self._replace_state(reading)
+        self.first = b""
+        self._on_replay(None, 0)
+        if obstacle := self.obstacles.get(self.interface.version + 1):
+            self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
+        for problem in self.problems:
+            self.warn_once(problem, f"{problem}. A new cluster would be rejected for this")
+        self.begun.set(None)
+
+
+def machine_of(store: object) -> Machine | None:
+    return Machine(store) if isinstance(store, Replicated) else None

@@ -1,0 +1,253 @@
+"""Decides on the leader which calls may enter the log (S28, state quota).
+
+A logged command that a node cannot afford would stop every node at the same entry, and again at each restart. So a large
+call is priced from its encoding first, and decoded only if that is affordable. A small call to the library's
+parts always is, because each of their commands keeps to its declared cost in every state (`costs.py`).
+
+A small call can still add far more to the state than the engine expects, because each of its items may store a name. So the
+engine asks for verdicts on a burst that could fill the state in the worst case (`Limits.room`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from ..._capacity.limits import Limit
+from ..._capacity.object_sizes import MAX_EXPANSION, command_memory, contents_of
+from ..._capacity.plan import result_for_quota
+from ..._errors import QuotaExceeded, Refused
+from ..._model.call_format import EncodedCall, read_call, split_headroom
+from ..._model.prepare import WAIT, PrepareBatch, Verdict
+from ..definition.arguments import MAX_COMMAND_ITEMS
+from ..definition.layout import Part
+from ..definition.methods import Command
+from ..definition.part_paths import ResolvedPath
+from ..definition.replicated import signature_of
+from ..definition.signature import wrong_call
+from ..formats import HEADROOM_FORMAT
+
+if TYPE_CHECKING:
+    from .machine import Machine
+
+#: What a small call may add to the state, besides its length.
+_ENTRY_OVERHEAD_BYTES: Final = 100
+
+
+def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
+    judged = _BatchJudge(machine, batch, is_exempt)
+    return [judged.verdict(command) for command, _ in batch.proposals]
+
+
+class _BatchJudge:
+    """Judges the commands of one batch in order, and adds up what the accepted ones may add to each limit."""
+
+    def __init__(self, machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> None:
+        self._machine, self._batch, self._is_exempt = machine, batch, is_exempt
+        self._cluster, self._prefixes = _cluster_limit(machine, batch.full), machine.limits.prefixes
+        self._by_prefix: dict[str, Limit | None] = {}
+        #: Set once a small command waits for the cluster's quota. The later ones then wait too, to keep their order.
+        self._is_closed = False
+
+    def verdict(self, command: bytes) -> Verdict:
+        machine, cluster = self._machine, self._cluster
+        if command.startswith(machine.reserved_prefix):
+            return command
+        if self._is_closed:
+            return WAIT
+        headroom, call = split_headroom(command) if self._batch.format >= HEADROOM_FORMAT else (0, command)
+        room, pending = (inf, 0) if cluster is None else (cluster.quota - cluster.size, cluster.pending)
+        is_small = len(call) < machine.judged_command_size
+        try:
+            growth = _small_growth(machine, call, pending) if is_small else checked_growth(machine, call, room, pending)
+        except (Refused, QuotaExceeded) as error:
+            return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
+        # A small command that adds little is accepted until the quota has been reached.
+        needed = 0 if is_small and growth < machine.judged_command_size else growth
+        limits = self._limits_of(call)
+        if not all(limit.has_room(needed + limit.pending) for limit in limits) and self._frees_space(call, limits):
+            growth = max(0, growth - 2 * len(call))  # its data replaces other data, but the copies of its names are new
+            if growth and cluster is not None and not cluster.has_burst_room(growth):
+                return self._defer(cluster, is_small)
+        elif (objection := self._objection(limits, needed, headroom, is_small)) is not None:
+            return objection
+        else:
+            growth = max(growth, len(call) + _ENTRY_OVERHEAD_BYTES)
+        for limit in limits:
+            limit.pending += growth
+        return command
+
+    def _limits_of(self, call: bytes) -> list[Limit]:
+        prefix = self._prefixes.of_call(call) if self._prefixes else ""
+        if prefix and prefix not in self._by_prefix:
+            self._by_prefix[prefix] = self._machine.limits.of(prefix)
+        return [limit for limit in (self._by_prefix.get(prefix), self._cluster) if limit is not None]
+
+    def _frees_space(self, call: bytes, limits: list[Limit]) -> bool:
+        self._machine.size.accounts.ledger.spare = min(limit.spare(self._machine.work.plan) for limit in limits)
+        return self._is_exempt(call)
+
+    def _objection(self, limits: list[Limit], needed: int, headroom: int, is_small: bool) -> Verdict | None:
+        """Returns None if a command that needs this many bytes fits now."""
+        for limit in limits:
+            if not limit.has_room(needed) and self._machine.limits.make_room(limit, needed, self._batch.wake):
+                return WAIT
+            if not limit.has_room(needed, headroom):
+                return limit.error(needed, headroom)
+        for limit in limits:
+            if not limit.has_room(needed + limit.pending, headroom):
+                return self._defer(limit, is_small)
+        return None
+
+    def _defer(self, limit: Limit, is_small: bool) -> Verdict:
+        """Leaves a command to the next batch, which knows what the earlier ones have really added."""
+        self._is_closed = is_small and limit is self._cluster
+        self._batch.wake()
+        return WAIT
+
+
+def _cluster_limit(machine: Machine, is_full: bool) -> Limit | None:
+    """Returns None if no quota is enforced. The engine decides whether the state is full."""
+    machine.size.refresh_limit()
+    if (limit := machine.limits.of("")) is None:
+        return Limit("", size := machine.state_size(), size) if is_full else None  # the status may lag
+    limit.size = max(limit.size, limit.quota) if is_full else min(limit.size, limit.quota - 1)
+    return limit
+
+
+def checked_growth(machine: Machine, entry: bytes, room: float = inf, pending: int = 0) -> int:
+    """Returns the bytes that a large command may add to the state, and 0 for a small one. Raises if a node cannot afford
+    to decode and run it. A call that certainly fits into `room` is not read in full.
+
+    `pending` is what the earlier commands of its batch may add.
+    """
+    if len(entry) < machine.judged_command_size or not machine.has_begun:
+        return 0
+    try:
+        call = read_call(entry)
+        # A path has a few names and keys, but `ResolvedPath` would decode any number of them.
+        path = bytes(call.path)
+        if contents_of(path, MAX_COMMAND_ITEMS).items > MAX_COMMAND_ITEMS:
+            raise wrong_call("the path of the call is too long; check its encoding")
+        steps = ResolvedPath(machine.interface, path).steps if path else []
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return 0  # running it gives the caller the right error, before any argument is decoded
+    target, work, what = steps[-1][0] if steps else machine.interface, machine.work, _describe(call)
+    quota = machine.size.limit if machine.size.is_enforced else None
+    max_memory = work.plan.largest_command(quota, state_size := machine.state_size())
+    command = _declaration(target.cls, call.name)
+    if command is None and len(entry) * MAX_EXPANSION <= min(room, max_memory):
+        return len(entry)
+    signature = target.layout.commands.get(call.name)
+    has_sets = signature is not None and any("set[" in kind.text for kind in signature.kinds.values())
+    contents = contents_of(entry, inf if command is None else MAX_COMMAND_ITEMS, max_memory, has_sets)
+    own = needed = growth = contents.memory
+    if command is not None and command.cost is not None:
+        if contents.items > MAX_COMMAND_ITEMS:
+            raise Refused(
+                f"{what} has {contents.items:,} items, but the limit is {MAX_COMMAND_ITEMS:,}; split it into several calls",
+                code="too_many",
+                data={"limit": MAX_COMMAND_ITEMS},
+            )
+        stored = command.cost.value_copies * min(work.plan.max_proposal_size, state_size) + command.cost.step_bytes
+        own, needed = contents.working_memory, command_memory(contents, len(entry), stored)
+        if own <= max_memory:
+            growth = _declared_growth(machine, steps, command, call, pending)
+    work.admit_command(what, max(own, growth), max(needed, growth), quota, state_size)
+    return growth
+
+
+def _small_growth(machine: Machine, entry: bytes, pending: int) -> int:
+    """Returns the growth that a small command declares, or 0."""
+    if not machine.has_begun:
+        return 0
+    try:
+        call = read_call(entry)
+        steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return 0
+    command = _declaration((steps[-1][0] if steps else machine.interface).cls, call.name)
+    return 0 if command is None else _declared_growth(machine, steps, command, call, pending)
+
+
+def _declaration(cls: type[Any], name: str) -> Command[Any, Any, Any] | None:
+    """Returns the command that declares the cost of a call: its own, or the one that it overrides."""
+    commands = (vars(base).get(name) for base in cls.__mro__)
+    return next((one for one in commands if isinstance(one, Command) and one.cost is not None), None)
+
+
+def _declared_growth(
+    machine: Machine, steps: list[tuple[Part, Any]], command: Command[Any, Any, Any], call: EncodedCall, pending: int
+) -> int:
+    """Returns the growth that a command declares. Raises if its result could be too large for the smallest member."""
+    if (cost := command.cost) is None or cost.growth is None:
+        return 0
+    try:
+        arguments = signature_of(command).peek(call.arguments)
+        growth = cost.growth(*arguments)
+        part = part_at(machine, steps) if cost.result else None
+    except (ValueError, TypeError, RecursionError, msgspec.MsgspecError):
+        return len(call.arguments)  # an override has other parameters, or the call is invalid
+    quota = machine.size.limit if machine.size.is_enforced else None
+    if cost.result is not None and quota is not None and part is not None:
+        size, limit = cost.result(part, *arguments) + pending, result_for_quota(quota)
+        if size > limit:
+            raise Refused(
+                f"{_describe(call)} could return {size:,} bytes, but the limit is {limit:,} with this state quota; "
+                "split it into several calls, or raise the state quota",
+                code="raftify.too_large",
+                data={"limit": limit},
+            )
+    return growth
+
+
+def _describe(call: EncodedCall) -> str:
+    return f"one call to {call.cls[:100]}.{call.name[:100]}"
+
+
+def resolved_path(machine: Machine, path: bytes) -> ResolvedPath:
+    target: ResolvedPath | None = machine.part_methods.get(path)
+    if target is None:
+        machine.part_methods.keep(path, target := ResolvedPath(machine.interface, path), len(path))
+    return target
+
+
+def part_at(machine: Machine, steps: Iterable[tuple[Part, Any]]) -> Any:
+    """Returns the object at the end of a path, or None if it does not exist yet."""
+    target: Any = machine.state
+    for part, key in steps:
+        target = part.of(target.__dict__)
+        if part.key is not None and (target := target.get(key)) is None:
+            break
+    return target
+
+
+def frees_space(machine: Machine, entry: bytes) -> bool:
+    """Returns whether the call is marked as freeing space. An entry that is no valid call is accepted too: it adds
+    nothing, and applying it gives the caller the right error.
+    """
+    if not machine.has_begun:
+        return True
+    interface = machine.interface
+    try:
+        call = read_call(entry)
+        steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return True
+    signature = (steps[-1][0] if steps else interface).layout.commands.get(call.name)
+    if signature is None:
+        return True
+    if isinstance(signature.frees_space, bool):
+        return signature.frees_space
+    if (target := part_at(machine, steps)) is None:
+        return False  # the call would create the part
+    name = f"{steps[-1][0].name}.{call.name}" if steps else call.name
+    try:
+        return machine.versions.for_callers(name, signature, call.version).test(
+            signature.frees_space, target, call.arguments
+        )
+    except Refused:
+        return False

@@ -1,0 +1,235 @@
+"""Hashes of what a class's commands do, to detect changed bodies (S29, changed code).
+
+A command's hash covers its body and the application's code that it reaches by name: methods, functions, classes and
+constants. It does not cover the standard library, installed packages other than the class's own, or this library, whose
+changes are tied to library formats.
+
+The hash of the syntax tree ignores layout, comments, docstrings, annotations and the names of local variables, functions
+and classes, and can be compared across Python versions (`python_quirks.py`). The hash of the bytecode is the fallback
+for code without source, and can only be compared within one Python version.
+"""
+
+from __future__ import annotations
+
+import enum
+import sys
+import typing
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ..._util.canonical import ordered
+from ..._util.module_origins import is_installed, is_standard
+from ..codec.added_values import types_within
+from ..codec.annotations import kind_at
+from ..codec.values import Codec
+from ..definition.layout import Part
+from ..definition.replicated import ALARM_HANDLER, Interface, layout_of
+from ..definition.signature import Signature
+from ..definition.upgrades import has_upgrade
+from ..versions.preflight import is_upgrade_called
+from .code_hashes import (
+    DEFAULT_PREFIX,
+    UPGRADE,
+    Body,
+    Fingerprint,
+    command_name,
+    hook_name,
+    short_hash,
+)
+from .code_walk import PACKAGE, VersionWalk, Walk, any_constant, plain_constant
+
+_PYTHON: Final = sys.implementation.cache_tag or ""
+
+
+def fingerprint_of(interfaces: dict[int, Interface]) -> Fingerprint:
+    classes = []
+    for cls in dict.fromkeys(one.cls for one in interfaces.values()):
+        versions = [version for version, one in interfaces.items() if one.cls is cls]
+        if bodies := Application([interfaces[version] for version in sorted(versions)]).bodies():
+            classes.append((min(versions), max(versions), bodies))
+    return Fingerprint(_PYTHON, classes, Fingerprint(_PYTHON, classes).id)
+
+
+class Application:
+    """The application's classes that make up one state."""
+
+    def __init__(self, versions: list[Interface]) -> None:
+        self._interface = interface = versions[-1]
+        self.root = interface.cls
+        self.oldest = versions[0].version
+        self._owners = {interface.cls: interface.name} | {one.cls: one.kind for one in interface.parts.values()}
+        self._packages = {base.__module__.partition(".")[0] for cls in self._owners for base in cls.__mro__}
+        kinds = [field.own for field in interface.fields.values()]
+        for signature in (interface.commands | interface.part_commands).values():
+            kinds += signature.kinds.values()
+        #: The classes whose methods a command may call on any object.
+        self.classes = list(self._owners)[1:]
+        for kind in kinds:
+            self._collect(kind.annotation)
+        #: The version that added each field, by name.
+        self.added = {one.attribute: one.version for kind in kinds for one in kind.additions}
+        self.added_keys = {one.name: one.version for kind in kinds for one in kind.additions if not one.complete}
+        for cls in self._owners:
+            self.added |= {name: one.version for name, one in layout_of(cls).marked.items()}
+        #: The oldest version that has each of those classes.
+        self.since = {cls: one.version for one in reversed(versions) for cls in self._classes_in(one)}
+
+    def _classes_in(self, interface: Interface) -> Iterator[type[Any]]:
+        yield from (part.cls for part in interface.parts.values())
+        kinds = [field.kind for field in interface.fields.values()]
+        for signature in (interface.commands | interface.part_commands).values():
+            kinds += signature.kinds.values()
+        for kind in kinds:
+            if any(self.owns(cls.__module__) for _, cls in kind.classes):
+                for inner, _, since in types_within(msgspec.inspect.type_info(kind.annotation)):
+                    if hasattr(inner, "cls") and since <= interface.version:
+                        yield typing.get_origin(inner.cls) or inner.cls
+
+    def _collect(self, annotation: Any) -> None:
+        cls = typing.get_origin(annotation) or annotation
+        inner = list(typing.get_args(annotation))
+        if isinstance(cls, type) and cls not in self.classes and self.owns(cls.__module__):
+            self.classes.append(cls)
+            with suppress(Exception):  # the fields of a class that is not serialized need not resolve
+                inner += typing.get_type_hints(cls).values()
+        for one in inner:
+            self._collect(one)
+
+    def owns(self, module: str | None) -> bool:
+        """Returns whether a module belongs to the application."""
+        package = (module or "").partition(".")[0]
+        file = getattr(sys.modules.get(module or ""), "__file__", None)
+        if package == PACKAGE or is_standard(package, file):
+            return False
+        return package in self._packages or not is_installed(package, file)
+
+    def bodies(self) -> dict[str, Body]:
+        return dict([*self._commands(), *self._activations(), *self._defaults()])
+
+    def _commands(self) -> Iterator[tuple[str, Body]]:
+        for cls, kind in self._owners.items():
+            layout = layout_of(cls)
+            for name, signature in layout.commands.items():
+                walk = Walk(self, cls)
+                changed = layout.changes[name]
+                is_own = self.owns(signature.function.__module__)
+                if is_own:
+                    walk.refer(signature.function, cls)
+                else:
+                    walk.refer_to_overrides(with_marked_handler=layout.marks_alarm_handler)
+                    changed = layout.changes.get(ALARM_HANDLER, ())
+                if not walk.found:
+                    continue
+
+                roots = [value for value, _ in walk.found] + self._created_with(cls)
+                if layout.marks_alarm_handler and not is_own and len(walk.found) > 1:
+                    # Releases up to 0.5.0 hash only the other overrides. `by_version` covers the handler too.
+                    walk = Walk(self, cls)
+                    walk.refer_to_overrides(with_marked_handler=False)
+                if cls is not self._interface.cls:
+                    walk.refer(cls, cls)  # a call may create or delete the part
+                uses = [one.version for one in (*signature.additions, *signature.result_kind.additions)]
+                since = max(layout.since.get(name, 0), self.since.get(cls, 0))
+                body = replace(
+                    walk.body(max([0, *uses, *changed])),
+                    changed=changed,
+                    by_version=self._by_version(cls, roots, signature),
+                    since=since if since > self.oldest else 0,
+                )
+                yield command_name(kind, name), body
+
+    def _created_with(self, cls: type[Any]) -> list[type[Any]]:
+        """Returns the parts that a call to a part of this class may create or delete."""
+        paths = [path for path, owner, _ in self._interface.owners() if owner is cls]
+        return [part.cls for path in paths for part in path if part.begins]
+
+    def _by_version(self, cls: type[Any], roots: list[Any], signature: Signature) -> tuple[tuple[int, str], ...]:
+        hashes = []
+        version = self._interface.version
+        while version >= self.oldest:
+            walk = VersionWalk(self, cls, version, signature.function)
+            text = walk.hash(roots, _decoded_records(signature))
+            hashes.append((walk.valid_from if walk.valid_from > self.oldest else 0, text))
+            version = walk.valid_from - 1
+        return tuple(hashes)
+
+    def _activations(self) -> Iterator[tuple[str, Body]]:
+        for cls, kind in self._owners.items():
+            for version, hooks in layout_of(cls).hooks.items():
+                yield command_name(kind, hook_name(version)), self._activation(cls, version, hooks, [])
+
+        cls = self._interface.cls
+        methods = [cls.upgrade] if has_upgrade(cls) else []
+        if cls.__raftify__.before is not None or (methods and not is_upgrade_called(cls)):
+            # A migration fills in the defaults of the new classes.
+            classes = [one for one in self.classes_by_name(self.oldest) if not issubclass(one, enum.Enum)]
+            yield (
+                command_name(self._interface.name, UPGRADE),
+                self._activation(cls, self.oldest, methods, [cls, *classes]),
+            )
+
+    def classes_by_name(self, version: int) -> list[type[Any]]:
+        classes = [
+            cls for cls, since in self.since.items() if since <= version and cls.__module__.partition(".")[0] != PACKAGE
+        ]
+        return sorted(classes, key=lambda cls: cls.__name__)
+
+    def _activation(self, cls: type[Any], version: int, methods: list[Any], classes: list[type[Any]]) -> Body:
+        walk = Walk(self, cls)
+        for method in methods:
+            walk.refer(method, cls)
+        text = VersionWalk(self, cls, version, None).hash([*methods, *classes])
+        return replace(walk.body(0), by_version=((0, text),), activation=version)
+
+    def _defaults(self) -> Iterator[tuple[str, Body]]:
+        """Yields the defaults of added fields and arguments, and of new parts, on which the members must agree too."""
+        interface = self._interface
+        for name, field in interface.fields.items():
+            layout = field.above[-1].layout if field.above else interface.layout
+            if (marked := layout.marked.get(field.attribute)) is not None:
+                body = _of_value(marked.default())
+                if field.own.loose and field.table is None:
+                    data = Codec(kind_at(field.own, marked.version)).encode(ordered(marked.default(), offsets=True))
+                    body = replace(body, by_version=((0, short_hash([data.hex()])),))
+                yield DEFAULT_PREFIX + name, replace(body, activation=marked.version)
+            if field.depth and field.attribute in layout.class_defaults(field.above[-1].cls):
+                yield DEFAULT_PREFIX + name, self._of_part_default(field.above[-1], field.attribute)
+            for one in field.own.additions:
+                yield f"{DEFAULT_PREFIX}{name}.{one.name}", _of_encoded(one.default.data, one.version)
+        for name, signature in (interface.commands | interface.part_commands).items():
+            for one in signature.additions:
+                yield f"{DEFAULT_PREFIX}{name}({one.name})", _of_encoded(one.default.data, one.version)
+
+    def _of_part_default(self, part: Part, name: str) -> Body:
+        """A change counts as marked if each of the part's commands has the marker."""
+        markers = [set(changed) for changed in part.layout.changes.values()] or [set()]
+        changed = tuple(sorted(set.intersection(*markers)))
+        return replace(_of_value(part.layout.initial[name]), changed=changed, since=self.since[part.cls])
+
+
+def _decoded_records(signature: Signature) -> list[tuple[type[Any], int]]:
+    """Returns the classes within a command's arguments, each with the version that added it there, or 0."""
+    added = {one.default.name: one.version for one in signature.additions if not one.default.path}
+    found = []
+    for name, kind in sorted(signature.kinds.items()):
+        if not kind.classes:
+            continue
+        within = types_within(msgspec.inspect.type_info(kind.annotation), since=added.get(name, 0))
+        for inner, _, since in sorted(within, key=lambda one: repr(one[1])):
+            if hasattr(inner, "cls"):
+                found.append((typing.get_origin(inner.cls) or inner.cls, since))
+    return found
+
+
+def _of_value(value: Any) -> Body:
+    text = short_hash([plain_constant(value) or ""])
+    return Body(text, text, by_version=((0, short_hash([any_constant(value) or ""])),))
+
+
+def _of_encoded(data: bytes, version: int) -> Body:
+    text = short_hash([data.hex()])
+    return Body(text, text, activation=version)

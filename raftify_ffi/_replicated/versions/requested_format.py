@@ -1,0 +1,59 @@
+"""Derives the library format that a class requests from the markers of `formats.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import Any
+
+from ..definition.layout import Layout
+from ..definition.replicated import Interface, layout_of, versions_of
+from ..formats import CARRY_OVER_FORMAT, CLASS_DEFAULT_FORMAT, CLASS_FORMAT, EXTRA_TYPES_UPGRADE_FORMAT, NO_FORMAT
+from .class_checks import warnings_of
+from .preflight import may_use_carry_over, needs_carry_over, obstacles
+
+
+def requested_format(cls: type[Any]) -> int:
+    """Returns the newest library format that changes any version of the class, or any of its parts."""
+    versions = [interface for _, interface in sorted(versions_of(cls).items())]
+    classes = {interface.cls for interface in versions}
+    marked = {format for one in classes for format in _marked_formats(one, layout_of(one))}
+    # Release 0.2.0 rejects every such version, so the log may have activated it without effect.
+    if any(map(warnings_of, versions[1:])):
+        marked.add(EXTRA_TYPES_UPGRADE_FORMAT)
+    if any(needs_carry_over(old, new) for old, new in pairwise(versions)):
+        marked.add(CARRY_OVER_FORMAT)
+    return max({CLASS_FORMAT, *marked} - {NO_FORMAT})
+
+
+def activation_formats(cls: type[Any]) -> dict[int, int]:
+    """Maps each version whose activation may need a newer library format to that format."""
+    versions = [interface for _, interface in sorted(versions_of(cls).items())]
+    formats = {}
+    for old, new in pairwise(versions):
+        if may_use_carry_over(old, new):
+            formats[new.version] = CARRY_OVER_FORMAT
+        elif warnings_of(new) or _may_build_zones(old, new):
+            formats[new.version] = EXTRA_TYPES_UPGRADE_FORMAT
+    return formats
+
+
+def activation_obstacles(cls: type[Any]) -> dict[int, str]:
+    """Maps each version that must not be activated to the reason."""
+    versions = [interface for _, interface in sorted(versions_of(cls).items())]
+    return {new.version: text for old, new in pairwise(versions) if (text := next(obstacles(old, new), ""))}
+
+
+def _may_build_zones(old: Interface, new: Interface) -> bool:
+    return old.cls is not new.cls and any(field.kind.times for field in new.fields.values())
+
+
+def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
+    yield from (vars(base).get("__raftify_format__", 1) for base in cls.__mro__)
+    yield from (added.format for added in layout.added.values())
+    for formats in (*layout.removed.values(), *layout.formats.values()):
+        yield from (formats.start, formats.stop)
+    for part in layout.parts.values():
+        if part.key is not None and part.layout.class_defaults(part.cls):
+            yield CLASS_DEFAULT_FORMAT
+        yield from _marked_formats(part.cls, part.layout)
