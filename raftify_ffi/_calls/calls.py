@@ -11,9 +11,10 @@ from msgspec import msgpack
 
 from .._errors import InvalidArgument, plain_copy
 from .._replicated.definition.description import query_at
+from .._replicated.definition.interface import Interface
 from .._replicated.definition.methods import Command, Method
 from .._replicated.definition.part_paths import PartMethod, ResolvedPath
-from .._replicated.definition.replicated import Interface, signature_of
+from .._replicated.definition.replicated import signature_of
 from .._replicated.definition.signature import Signature, wrong_call
 from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.versions.history import refused

@@ -8,9 +8,9 @@ from typing import Any
 
 from msgspec import msgpack
 
+from .._replicated.definition.interface import Interface
 from .._replicated.definition.methods import Method
 from .._replicated.definition.part_paths import Recent
-from .._replicated.definition.replicated import Interface
 from .._replicated.definition.signature import Signature
 from .._replicated.versions.results import result_reader
 from .calls import Path

@@ -23,7 +23,7 @@ from .._errors import RaftError, WrongDirectory
 from .._ffi.logs import NodeLog
 from .._ffi.node_status import NativeStatus
 from .._model.config import Config
-from .._replicated.definition.replicated import Interface
+from .._replicated.definition.interface import Interface
 from .._replicated.formats import CARRY_OVER_FORMAT
 from .._replicated.machine.machine import Machine
 from .._replicated.releases.code_hashes import DEFAULT_PREFIX, Fingerprint, hook_name, shown_name

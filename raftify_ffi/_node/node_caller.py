@@ -32,9 +32,9 @@ from .._model.status import SnapshotInfo, Status
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
 from .._replicated.definition.description import query_at
+from .._replicated.definition.interface import Interface
 from .._replicated.definition.methods import Command, Method, Query
 from .._replicated.definition.part_paths import PartMethod
-from .._replicated.definition.replicated import Interface
 from .._replicated.definition.signature import Signature
 from .._replicated.machine.machine import Machine
 from .._replicated.machine.queries import answer_local_query

@@ -10,7 +10,7 @@ import msgspec
 from .._bridge.stored_version import StoredVersion
 from .._errors import WrongDirectory
 from .._model.config import DOWNTIME_PREFIX, Config
-from .._replicated.definition.replicated import Interface
+from .._replicated.definition.interface import Interface
 from .._replicated.releases.code_hashes import DEFAULT_PREFIX, Fingerprint
 from .._replicated.releases.comparison import Comparison, Release
 from .._replicated.versions.schema import Change, listed

@@ -1,38 +1,19 @@
 """The library format: the version of the library's own parts, such as `Timed` and the kit.
 
 Users' classes embed these parts, so the parts cannot use the class version. They use the cluster-wide
-library format instead, which rises once every member requests the next one. One class serves all formats:
-
-- A field or a part is added with `Annotated[int, Added(2, int)]`. Snapshots in older formats leave it out, and loading
-  one gives it its default. Commands must not change it in an older format, unless it replaces a removed field.
-- A field is replaced by marking it `Removed(2)`. Objects no longer have it: in every format they hold only the new
-  fields, and convert them for older snapshots (`Converting`). Raising the format therefore moves no data.
-- A field is held in another form than snapshots have with `Added(format, factory, converted=True)` (`Converting`).
-  For a `dict[str, V]`, the annotation `OrderedTable[str, V]` is enough.
-- An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed, and
-  `Replicated._finish_loading` rebuilds it.
-- A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`. `@internal_in(3)` does both.
-- A command that changes its behaviour compares `self.raft._format` with a constant that names the change, and its
-  class is marked `@changed_in(2)`.
+library format instead, which rises once every member requests the next one.
+One class serves all formats, with the markers of `definition/format_markers.py`.
 
 A store supports every format up to `NEWEST_FORMAT`, but requests only the newest one that changes it, because a cluster
 cannot roll back past its format. A class requests the newest format that any of these markers names, in itself or in
-one of its parts, or that it needs in order to activate a version (`machine.py`).
-
-A field that users mark with `Since` works the same way: in the versions that lack it, it counts as `Added(NO_FORMAT, …)`.
+one of its parts, or that it needs in order to activate a version (`versions/requested_format.py`).
 
 The hash of a class version always describes format 1, so members on different releases agree on it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
-
-from .definition.methods import Command
-
-C = TypeVar("C", bound=Command[Any, Any, Any])
-T = TypeVar("T", bound=type[Any])
+from typing import Final
 
 #: The newest format that changed every replicated class, such as the encoding of calls or snapshots.
 CLASS_FORMAT: Final = 2
@@ -133,81 +114,6 @@ LONG_CRON_SEARCH_FORMAT: Final = 2
 
 #: The log contains only writes that have succeeded on the leader.
 PREPARED_SQL_FORMAT: Final = 2
-
-
-class Added(NamedTuple):
-    """Marks a field or a part as new in a library format."""
-
-    format: int
-    default: Callable[[], Any]
-    #: Whether the class saves and loads this field itself (`Converting`).
-    converted: bool = False
-
-
-class Removed(NamedTuple):
-    """Marks a field that exists only in the snapshots of older library formats. Its class is `Converting`."""
-
-    format: int
-    #: The format that added it.
-    since: int = 1
-
-
-class Derived(NamedTuple):
-    """Marks an attribute that is computed from the fields. Commands must not depend on anything else about it."""
-
-    default: Callable[[], Any]
-
-
-class Converting(Protocol):
-    """The methods of a class with `Removed` or converted fields.
-
-    Digests hash the fields in memory, including the order of plain dicts. So a state that was loaded from an older format
-    must equal the state that applied the log, in that order too.
-    """
-
-    def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
-        """Captures a field in short steps, while commands wait. Each step yields pieces of the field's value: dicts,
-        lists or sets that add up to it, or the whole value for any other type. The pieces are consumed after commands
-        have resumed, so they should be built lazily, from copies.
-        """
-
-    def _load_field(self, name: str, piece: Any) -> None:
-        """Adds a piece of a field to an object that started with its defaults. Fields arrive in the order of their
-        declaration, and may be split differently than they were saved.
-        """
-
-
-def changed_in(format: int) -> Callable[[T], T]:
-    """Marks a class that behaves differently from this library format on."""
-
-    def mark(cls: T) -> T:
-        cls.__raftify_format__ = max(format, getattr(cls, "__raftify_format__", 1))
-        return cls
-
-    return mark
-
-
-def added_in(format: int) -> Callable[[C], C]:
-    """Marks a command that older library formats reject as unknown."""
-    return _callable_in(range(format, NO_FORMAT))
-
-
-def internal_from(format: int) -> Callable[[C], C]:
-    """Marks a command that needs `INTERNAL_PREFIX` from this library format on."""
-    return _callable_in(range(1, format))
-
-
-def internal_in(format: int) -> Callable[[C], C]:
-    """Marks a command that is new in this library format, and always needs `INTERNAL_PREFIX`."""
-    return _callable_in(range(format, format))
-
-
-def _callable_in(formats: range) -> Callable[[C], C]:
-    def mark(command: C) -> C:
-        command.formats = formats
-        return command
-
-    return mark
 
 
 def prefix_for(formats: range | None, format: int) -> bytes:

@@ -19,9 +19,11 @@ from msgspec import Meta
 from .._apply.faults import is_node_fault
 from .._capacity.ledger import Account, text_size
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
+from .definition.format_markers import Derived, Removed, internal_from
+from .definition.interface import Interface
 from .definition.methods import command
-from .definition.replicated import Interface, Replicated
-from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT, Derived, Removed, internal_from
+from .definition.replicated import Replicated
+from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT
 from .restored import lost_in
 from .table.byte_table import ByteTable
 from .table.keys import decode_float, decode_text, encode_float, encode_text

@@ -8,7 +8,8 @@ from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
 from .._replicated.definition.costs import costs
-from .._replicated.formats import RESTORED_FIELDS_FORMAT, changed_in
+from .._replicated.definition.format_markers import changed_in
+from .._replicated.formats import RESTORED_FIELDS_FORMAT
 from .._replicated.table.ordered import OrderedTable
 from .._replicated.table.table_dict import DictField
 from ._common.declaration import kit_part

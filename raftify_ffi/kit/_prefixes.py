@@ -17,7 +17,7 @@ from .._capacity.ledger import Measured
 from .._model.call_format import read_call
 from .._model.url import is_prefix
 from .._replicated.definition.costs import costs
-from .._replicated.formats import added_in
+from .._replicated.definition.format_markers import added_in
 from .._replicated.table.typed import Table
 from ._common.declaration import kit_part
 

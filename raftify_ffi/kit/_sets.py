@@ -13,7 +13,8 @@ from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
 from .._replicated.definition.arguments import MAX_COMMAND_ITEMS
 from .._replicated.definition.costs import costs, reserve_result
-from .._replicated.formats import RESTORED_FIELDS_FORMAT, Added, Removed, changed_in
+from .._replicated.definition.format_markers import Added, Removed, changed_in
+from .._replicated.formats import RESTORED_FIELDS_FORMAT
 from .._replicated.restored import lost_in
 from .._replicated.table.byte_table import entry_size
 from .._replicated.table.field import pieces

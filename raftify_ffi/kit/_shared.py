@@ -7,7 +7,7 @@ from typing import Annotated
 
 from .. import Replicated, query
 from .._replicated.definition.accounts import containers_in
-from .._replicated.formats import Added
+from .._replicated.definition.format_markers import Added
 from ._channels.state import Channels
 from ._counters import Counters
 from ._dicts.state import Dicts

@@ -16,11 +16,11 @@ from typing import Any, Final, Literal, NamedTuple
 from msgspec import Meta
 from msgspec import inspect as seen
 
-from ..table.byte_table import TableBacked
 from .added_values import AddedValue, added_values_in, marked_values
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .generics import open_parameters
 from .json_type import JsonType
+from .table_types import TableBacked
 from .type_text import SCALARS
 
 #: The supported types, for messages.

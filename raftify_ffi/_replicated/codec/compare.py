@@ -24,7 +24,7 @@ from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
 from ..._util.numpy_numbers import encode_numpy, without_numpy
-from ..table.table_dict import TableDict
+from .table_types import UnpackedTable
 
 _encode: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
 
@@ -184,7 +184,7 @@ class _Walk:
         self._exact = exact
 
     def compare(self, value: Any, decoded: Any) -> Iterator[str]:
-        value = value.copy() if type(value) is TableDict else without_numpy(value)
+        value = value.copy() if isinstance(value, UnpackedTable) else without_numpy(value)
         if type(value) is not type(decoded) and (self._exact or _loses_its_class(value, decoded)):
             yield _changed(value, decoded)
         elif (decoded_entries := _entries(decoded)) is not None and (entries := _entries(value)) is not None:

@@ -19,12 +19,12 @@ from ..._util.canonical import SETS, encode, ordered
 from ..._util.numpy_numbers import encode_numpy
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from ..formats import EXACT_VALUE_FORMAT
-from ..table.byte_table import TableBacked
 from .added_values import find_value
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
 from .compare import identical, loss
 from .stored import StoredDecoder
+from .table_types import TableBacked
 from .validation import contents
 from .zones import decode_with_zones, has_zones, with_zone
 

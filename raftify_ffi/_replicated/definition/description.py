@@ -12,9 +12,10 @@ from msgspec import msgpack
 from ..codec.additions import Default, strip
 from ..codec.annotations import Kind, kind_at
 from ..formats import NEWEST_FORMAT
+from .interface import Interface
 from .layout import Layout, Part
 from .methods import Query
-from .replicated import Interface, signature_of
+from .replicated import signature_of
 from .signature import Signature
 
 

@@ -9,21 +9,21 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import msgpack
 
 from .alarm_handlers import possibly_undecorated
-
-if TYPE_CHECKING:
-    from .replicated import Interface
-    from .signature import Signature
+from .interface import Interface
+from .signature import Signature
 
 #: The optional key of a state's head that corrects the entries of `commands`.
 _EXACT_COMMANDS: Final = "exact_commands"
 
 
 def hash_of(interface: Interface) -> bytes:
+    """Members compare this hash, so that no version is activated on which they disagree."""
+    interface = interface.in_format(1)
     return _hash(interface, _commands_in_0_2_0(interface))
 
 

@@ -23,8 +23,9 @@ from ..codec.shapes import Shape
 from ..codec.validation import check_shape
 from ..codec.values import Codec
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
-from ..formats import CLASS_DEFAULT_FORMAT, NO_FORMAT, Added
+from ..formats import CLASS_DEFAULT_FORMAT, NO_FORMAT
 from ..table.field import TableType
+from .format_markers import Added
 from .signature import Signature, look_at
 
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -111,7 +111,7 @@ class Command(Method[S_contra, P, R_co]):
     ) -> None:
         super().__init__(function, name)
         self.since = since
-        #: The library formats in which callers may use the command, or None for all (`formats.py`).
+        #: The library formats in which callers may use the command, or None for all (`format_markers.py`).
         self.formats: range | None = None
         self.frees_space: bool | Callable[..., object] = False
         self.cost: Cost | None = None

@@ -12,8 +12,8 @@ from msgspec import msgpack
 from ..._errors import Refused
 from ..context import Moment
 from ..formats import EMPTY_PART_FORMAT
+from .interface import Interface
 from .layout import Part
-from .replicated import Interface
 from .signature import Signature
 
 #: The maximum number of characters of a name to quote in a message.

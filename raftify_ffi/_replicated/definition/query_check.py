@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ..._ffi.logs import raft_log
-from ..table.byte_table import TableBacked
+from ..codec.table_types import TableBacked
 
 #: The check costs more than most queries, so only the first calls of each are checked.
 _MAX_CHECKED_CALLS: Final = 100

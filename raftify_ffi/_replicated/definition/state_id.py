@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from msgspec import msgpack
 
 from ..context import Moment
-from .replicated import LIBRARY
+from .interface import LIBRARY
 
 QUERY_NAME: Final = "with_state_id"
 #: A call of that query, up to its arguments, which are the wrapped call.

@@ -5,12 +5,10 @@ defined.
 from __future__ import annotations
 
 import types
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .carry_over import CarryOver
-
-if TYPE_CHECKING:
-    from .replicated import Interface
+from .interface import Interface
 
 
 def lowest_version(cls: type[Any], version: int, before: int, marked: set[int], of_parts: set[int]) -> int:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ..._apply.digest_slice import FINER_PREFIX, DigestSlice, short_hash
 from ..._model.digests import StateDigest
-from ..definition.replicated import Interface
+from ..definition.interface import Interface
 from ..formats import NEWEST_FORMAT
 from .walk import Pause, StateWalk
 

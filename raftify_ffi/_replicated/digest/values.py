@@ -24,7 +24,7 @@ import msgspec
 from ..._util.canonical import SETS
 from ..codec.additions import Addition
 from ..codec.compare import field_names
-from ..table.byte_table import TableBacked
+from ..codec.table_types import TableBacked
 from ..table.table_dict import stored_attribute
 
 SEQUENCES: Final = (list, tuple, deque)

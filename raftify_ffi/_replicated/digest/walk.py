@@ -24,8 +24,8 @@ from typing import Any, Final
 from ..._apply.digest_slice import DigestSlice, Labeler, short_hash
 from ..._util.canonical import SETS
 from ..._util.collector import untracked_chunks
-from ..definition.replicated import Interface
-from ..table.byte_table import TableBacked
+from ..codec.table_types import TableBacked
+from ..definition.interface import Interface
 from ..table.table_dict import stored_attribute
 from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
 

@@ -10,8 +10,8 @@ import msgspec
 from ..._errors import Refused
 from ..._model.call_format import EncodedCall, headroom_prefix, read_call, split_headroom
 from ..context import Moment
+from ..definition.interface import Interface
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
-from ..definition.replicated import Interface
 from ..definition.signature import Signature, wrong_call
 from ..formats import HEADROOM_FORMAT, INTERNAL_CALL_FORMAT, INTERNAL_PREFIX
 from ..releases.code_hashes import command_name

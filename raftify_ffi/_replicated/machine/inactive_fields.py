@@ -24,7 +24,7 @@ from msgspec import Struct, msgpack, structs
 from ..codec.additions import Addition, Path
 from ..codec.compare import field_names, identical
 from ..context import RUNNING
-from ..definition.replicated import Interface
+from ..definition.interface import Interface
 from ..snapshot.columns import is_frozen
 from ..snapshot.parts import owners
 

@@ -37,9 +37,10 @@ from ..._model.store_requests import ENTRY_POSITION
 from ..._util.latch import Latch
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from ..definition.alarm_handlers import interfaces_for_activation, interfaces_for_state, undecided_handlers
-from ..definition.hashes import possible_hashes, undecorated_by_hash
+from ..definition.hashes import hash_of, possible_hashes, undecorated_by_hash
+from ..definition.interface import Interface, in_format
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
-from ..definition.replicated import Interface, Replicated, check_fields, in_format, versions_of
+from ..definition.replicated import Replicated, check_fields, versions_of
 from ..definition.signature import Signature, wrong_call
 from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
@@ -134,7 +135,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         share(self._moment, state)
         self._attributes = len(state.__dict__)
         self.kind = f"{CLASS_PREFIX}{self.interface.name}"
-        hashes = tuple((number, one.digest[:8].hex()) for number, one in self.interfaces.items())
+        hashes = tuple((number, hash_of(one)[:8].hex()) for number, one in self.interfaces.items())
         self.supported_versions = hashes[-_MAX_VERSIONS:]
         self.possible_hashes = {number: possible_hashes(one) for number, one in self.declared.items()}
         self.obstacles = activation_obstacles(type(state))

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
-from ..definition.replicated import Interface
+from ..definition.interface import Interface
 from ..definition.upgrades import carry_over_of, has_upgrade
 from ..formats import CARRY_OVER_FORMAT, EXTRA_TYPES_UPGRADE_FORMAT, NEWEST_FORMAT, STRICT_UPGRADE_FORMAT
 from ..snapshot.parts import owners

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec import msgpack
@@ -16,16 +16,14 @@ from ..._errors import ApplyError, Refused, apply_error
 from ..._model.call_format import EncodedCall, read_call, split_expected
 from ..context import RUNNING
 from ..definition.description import Description, base_names, description_of, description_of_part, queries_of, query_at
+from ..definition.interface import LIBRARY, Interface
 from ..definition.methods import Query
 from ..definition.part_paths import PartMethod
-from ..definition.replicated import LIBRARY, Interface
 from ..definition.signature import Signature, wrong_call
 from ..definition.state_id import result_prefix, unwrap_query
 from ..versions.history import refused
 from .dispatch import resolve
-
-if TYPE_CHECKING:
-    from .machine import Machine
+from .machine import Machine
 
 _encode: Final = msgpack.Encoder().encode
 

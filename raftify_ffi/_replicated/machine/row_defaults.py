@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from ..codec.additions import Default
+from ..definition.interface import Interface
 from ..definition.layout import Field
-from ..definition.replicated import Interface
 from ..snapshot.parts import owners
 
 #: By the name of the table's field.

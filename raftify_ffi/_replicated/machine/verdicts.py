@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -29,9 +29,7 @@ from ..definition.part_paths import ResolvedPath
 from ..definition.replicated import signature_of
 from ..definition.signature import wrong_call
 from ..formats import HEADROOM_FORMAT
-
-if TYPE_CHECKING:
-    from .machine import Machine
+from .machine import Machine
 
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100

@@ -15,18 +15,16 @@ Invariants:
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from ..._model.call_format import read_call
+from ..context import Moment
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
 from ..definition.replicated import signature_of
 from ..definition.state_id import unwrap_query
-
-if TYPE_CHECKING:
-    from ..context import Moment
-    from .machine import Machine
+from .machine import Machine
 
 #: The maximum number of registered queries. It exceeds a node's limit on concurrent watches.
 _MAX_QUERIES: Final = 20_000

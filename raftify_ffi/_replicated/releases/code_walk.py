@@ -17,7 +17,7 @@ import typing
 from collections.abc import Callable, Iterable, Iterator
 from datetime import date, time, timedelta, timezone
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -26,10 +26,12 @@ import msgspec
 from ..codec.additions import ADDED_MEMBERS, marked_fields
 from ..codec.compare import field_names, is_immutable
 from ..codec.defaults import equals_default, is_constant_factory
+from ..definition.interface import ALARM_HANDLER
 from ..definition.layout import Layout
 from ..definition.methods import Method
-from ..definition.replicated import ALARM_HANDLER, layout_of
+from ..definition.replicated import layout_of
 from ..versions.sources import source_of, syntax_of
+from .application import PACKAGE, Application
 from .code_hashes import (
     BYTECODE_PREFIX,
     Body,
@@ -38,10 +40,6 @@ from .code_hashes import (
 )
 from .python_quirks import ALL_QUIRKS, OWN_QUIRKS, Quirks
 
-if TYPE_CHECKING:
-    from .fingerprint import Application
-
-PACKAGE: Final = __name__.partition(".")[0]
 _MISSING: Final[Any] = object()
 #: Stands for an object that has no description as plain data.
 _UNKNOWN: Final = "\0"

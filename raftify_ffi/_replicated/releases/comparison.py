@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 
 import msgspec
 
-from ..definition.replicated import Interface
+from ..definition.interface import Interface
 from ..versions.schema import Change, Schema, schema_changes, schema_of
 from .code_hashes import DEFAULT_PREFIX, UPGRADE, Fingerprint, shown_name
 

@@ -15,22 +15,22 @@ import enum
 import sys
 import typing
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from ..._util.canonical import ordered
-from ..._util.module_origins import is_installed, is_standard
 from ..codec.added_values import types_within
 from ..codec.annotations import kind_at
 from ..codec.values import Codec
+from ..definition.interface import ALARM_HANDLER, Interface
 from ..definition.layout import Part
-from ..definition.replicated import ALARM_HANDLER, Interface, layout_of
+from ..definition.replicated import layout_of
 from ..definition.signature import Signature
 from ..definition.upgrades import has_upgrade
 from ..versions.preflight import is_upgrade_called
+from .application import Application
 from .code_hashes import (
     DEFAULT_PREFIX,
     UPGRADE,
@@ -40,7 +40,7 @@ from .code_hashes import (
     hook_name,
     short_hash,
 )
-from .code_walk import PACKAGE, VersionWalk, Walk, any_constant, plain_constant
+from .code_walk import VersionWalk, Walk, any_constant, plain_constant
 
 _PYTHON: Final = sys.implementation.cache_tag or ""
 
@@ -49,74 +49,30 @@ def fingerprint_of(interfaces: dict[int, Interface]) -> Fingerprint:
     classes = []
     for cls in dict.fromkeys(one.cls for one in interfaces.values()):
         versions = [version for version, one in interfaces.items() if one.cls is cls]
-        if bodies := Application([interfaces[version] for version in sorted(versions)]).bodies():
+        application = Application([interfaces[version] for version in sorted(versions)])
+        if bodies := _Hasher(application).bodies():
             classes.append((min(versions), max(versions), bodies))
     return Fingerprint(_PYTHON, classes, Fingerprint(_PYTHON, classes).id)
 
 
-class Application:
-    """The application's classes that make up one state."""
+class _Hasher:
+    """Hashes the commands, activations and defaults of an application."""
 
-    def __init__(self, versions: list[Interface]) -> None:
-        self._interface = interface = versions[-1]
-        self.root = interface.cls
-        self.oldest = versions[0].version
-        self._owners = {interface.cls: interface.name} | {one.cls: one.kind for one in interface.parts.values()}
-        self._packages = {base.__module__.partition(".")[0] for cls in self._owners for base in cls.__mro__}
-        kinds = [field.own for field in interface.fields.values()]
-        for signature in (interface.commands | interface.part_commands).values():
-            kinds += signature.kinds.values()
-        #: The classes whose methods a command may call on any object.
-        self.classes = list(self._owners)[1:]
-        for kind in kinds:
-            self._collect(kind.annotation)
-        #: The version that added each field, by name.
-        self.added = {one.attribute: one.version for kind in kinds for one in kind.additions}
-        self.added_keys = {one.name: one.version for kind in kinds for one in kind.additions if not one.complete}
-        for cls in self._owners:
-            self.added |= {name: one.version for name, one in layout_of(cls).marked.items()}
-        #: The oldest version that has each of those classes.
-        self.since = {cls: one.version for one in reversed(versions) for cls in self._classes_in(one)}
-
-    def _classes_in(self, interface: Interface) -> Iterator[type[Any]]:
-        yield from (part.cls for part in interface.parts.values())
-        kinds = [field.kind for field in interface.fields.values()]
-        for signature in (interface.commands | interface.part_commands).values():
-            kinds += signature.kinds.values()
-        for kind in kinds:
-            if any(self.owns(cls.__module__) for _, cls in kind.classes):
-                for inner, _, since in types_within(msgspec.inspect.type_info(kind.annotation)):
-                    if hasattr(inner, "cls") and since <= interface.version:
-                        yield typing.get_origin(inner.cls) or inner.cls
-
-    def _collect(self, annotation: Any) -> None:
-        cls = typing.get_origin(annotation) or annotation
-        inner = list(typing.get_args(annotation))
-        if isinstance(cls, type) and cls not in self.classes and self.owns(cls.__module__):
-            self.classes.append(cls)
-            with suppress(Exception):  # the fields of a class that is not serialized need not resolve
-                inner += typing.get_type_hints(cls).values()
-        for one in inner:
-            self._collect(one)
-
-    def owns(self, module: str | None) -> bool:
-        """Returns whether a module belongs to the application."""
-        package = (module or "").partition(".")[0]
-        file = getattr(sys.modules.get(module or ""), "__file__", None)
-        if package == PACKAGE or is_standard(package, file):
-            return False
-        return package in self._packages or not is_installed(package, file)
+    def __init__(self, application: Application) -> None:
+        self._application = application
+        self._interface = application.interface
+        self._oldest = application.oldest
 
     def bodies(self) -> dict[str, Body]:
         return dict([*self._commands(), *self._activations(), *self._defaults()])
 
     def _commands(self) -> Iterator[tuple[str, Body]]:
-        for cls, kind in self._owners.items():
+        for cls, kind in self._application.owners.items():
             layout = layout_of(cls)
             for name, signature in layout.commands.items():
-                walk = Walk(self, cls)
+                walk = Walk(self._application, cls)
                 changed = layout.changes[name]
-                is_own = self.owns(signature.function.__module__)
+                is_own = self._application.owns(signature.function.__module__)
                 if is_own:
                     walk.refer(signature.function, cls)
                 else:
@@ -128,17 +84,17 @@ class Application:
                 roots = [value for value, _ in walk.found] + self._created_with(cls)
                 if layout.marks_alarm_handler and not is_own and len(walk.found) > 1:
                     # Releases up to 0.5.0 hash only the other overrides. `by_version` covers the handler too.
-                    walk = Walk(self, cls)
+                    walk = Walk(self._application, cls)
                     walk.refer_to_overrides(with_marked_handler=False)
                 if cls is not self._interface.cls:
                     walk.refer(cls, cls)  # a call may create or delete the part
                 uses = [one.version for one in (*signature.additions, *signature.result_kind.additions)]
-                since = max(layout.since.get(name, 0), self.since.get(cls, 0))
+                since = max(layout.since.get(name, 0), self._application.since.get(cls, 0))
                 body = replace(
                     walk.body(max([0, *uses, *changed])),
                     changed=changed,
                     by_version=self._by_version(cls, roots, signature),
-                    since=since if since > self.oldest else 0,
+                    since=since if since > self._oldest else 0,
                 )
                 yield command_name(kind, name), body
 
@@ -150,15 +106,15 @@ class Application:
     def _by_version(self, cls: type[Any], roots: list[Any], signature: Signature) -> tuple[tuple[int, str], ...]:
         hashes = []
         version = self._interface.version
-        while version >= self.oldest:
-            walk = VersionWalk(self, cls, version, signature.function)
+        while version >= self._oldest:
+            walk = VersionWalk(self._application, cls, version, signature.function)
             text = walk.hash(roots, _decoded_records(signature))
-            hashes.append((walk.valid_from if walk.valid_from > self.oldest else 0, text))
+            hashes.append((walk.valid_from if walk.valid_from > self._oldest else 0, text))
             version = walk.valid_from - 1
         return tuple(hashes)
 
     def _activations(self) -> Iterator[tuple[str, Body]]:
-        for cls, kind in self._owners.items():
+        for cls, kind in self._application.owners.items():
             for version, hooks in layout_of(cls).hooks.items():
                 yield command_name(kind, hook_name(version)), self._activation(cls, version, hooks, [])
 
@@ -166,23 +122,17 @@ class Application:
         methods = [cls.upgrade] if has_upgrade(cls) else []
         if cls.__raftify__.before is not None or (methods and not is_upgrade_called(cls)):
             # A migration fills in the defaults of the new classes.
-            classes = [one for one in self.classes_by_name(self.oldest) if not issubclass(one, enum.Enum)]
+            classes = [one for one in self._application.classes_by_name(self._oldest) if not issubclass(one, enum.Enum)]
             yield (
                 command_name(self._interface.name, UPGRADE),
-                self._activation(cls, self.oldest, methods, [cls, *classes]),
+                self._activation(cls, self._oldest, methods, [cls, *classes]),
             )
 
-    def classes_by_name(self, version: int) -> list[type[Any]]:
-        classes = [
-            cls for cls, since in self.since.items() if since <= version and cls.__module__.partition(".")[0] != PACKAGE
-        ]
-        return sorted(classes, key=lambda cls: cls.__name__)
-
     def _activation(self, cls: type[Any], version: int, methods: list[Any], classes: list[type[Any]]) -> Body:
-        walk = Walk(self, cls)
+        walk = Walk(self._application, cls)
         for method in methods:
             walk.refer(method, cls)
-        text = VersionWalk(self, cls, version, None).hash([*methods, *classes])
+        text = VersionWalk(self._application, cls, version, None).hash([*methods, *classes])
         return replace(walk.body(0), by_version=((0, text),), activation=version)
 
     def _defaults(self) -> Iterator[tuple[str, Body]]:
@@ -208,7 +158,7 @@ class Application:
         """A change counts as marked if each of the part's commands has the marker."""
         markers = [set(changed) for changed in part.layout.changes.values()] or [set()]
         changed = tuple(sorted(set.intersection(*markers)))
-        return replace(_of_value(part.layout.initial[name]), changed=changed, since=self.since[part.cls])
+        return replace(_of_value(part.layout.initial[name]), changed=changed, since=self._application.since[part.cls])
 
 
 def _decoded_records(signature: Signature) -> list[tuple[type[Any], int]]:

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..context import RESERVED_ATTRIBUTE, Moment
+from ..definition.interface import Interface
 from ..definition.layout import Field, Part
 from ..definition.state_id import new_restore_id
 from ..formats import SPLIT_VALUE_FORMAT
 from .parts import owners
 from .sharing import Sharing
-
-if TYPE_CHECKING:
-    from ..definition.replicated import Interface
 
 
 class Filling:

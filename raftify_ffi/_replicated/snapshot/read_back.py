@@ -9,8 +9,8 @@ import msgspec
 from ..codec.compare import attribute_difference, difference, loss
 from ..codec.stored import construct
 from ..codec.values import Codec, has_large_ints, types_in
+from ..definition.interface import Interface
 from ..definition.layout import Field
-from ..definition.replicated import Interface
 
 _INVALID: Final = (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 

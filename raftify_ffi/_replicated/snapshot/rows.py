@@ -22,7 +22,8 @@ from ..._util.collector import without_collections
 from ..context import Moment
 from ..definition.alarm_handlers import interfaces_for_state
 from ..definition.hashes import read_description, written_description
-from ..definition.replicated import Interface, in_format, versions_of
+from ..definition.interface import Interface, in_format
+from ..definition.replicated import versions_of
 from ..formats import NEWEST_FORMAT
 from ..versions.class_checks import Enums, enums_of, renumbered
 from ..versions.history import Versions

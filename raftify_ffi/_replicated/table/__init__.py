@@ -1,6 +1,6 @@
 """Sorted maps for large state, which snapshots, digests and the quota handle without visiting Python objects.
 
-- `byte_table.py`: the sorted map of bytes, and `TableBacked`, the base class of the containers that are built on it.
+- `byte_table.py`: the sorted map of bytes.
 - `keys.py`: encodings that preserve the order of keys.
 - `field.py`: fields that hold a table. `typed.py`: `Table`, the field type for applications.
 - `table_dict.py`: shows applications a table of the kit as a dict.

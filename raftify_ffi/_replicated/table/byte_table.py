@@ -20,7 +20,8 @@ from itertools import chain, pairwise
 from os.path import commonprefix
 from typing import Any, Final
 
-from ..._capacity.ledger import Account, Measured
+from ..._capacity.ledger import Account
+from ..codec.table_types import TableBacked
 
 _START: Final = b"\0\xc1"
 _VALUE: Final = b"\0\xf5"
@@ -49,28 +50,6 @@ def entry_size(key_length: int, value_length: int) -> int:
     if value_length <= _MAX_INLINE_BYTES:
         return int(_PAGE_FACTOR * (inline + value_length))
     return int(_PAGE_FACTOR * (inline + len(_LARGE))) + key_length + value_length + _LARGE_OVERHEAD_BYTES
-
-
-class TableBacked(Measured):
-    """A container whose contents are in byte tables. Digests and the size walk use only these members."""
-
-    __slots__ = ()
-
-    def __len__(self) -> int:
-        raise NotImplementedError
-
-    def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yields the encoded keys and values from the key `start` on. They are the same on every node."""
-        raise NotImplementedError
-
-    def label(self, key: bytes) -> str:
-        """Returns an encoded key as the subscript that users would write."""
-        return f"[{key!r}]"
-
-    def __eq__(self, other: object) -> bool:
-        return type(other) is type(self) and list(self.entries()) == list(other.entries())
-
-    __hash__ = None  # type: ignore[assignment]
 
 
 class ByteTable(TableBacked, Account):

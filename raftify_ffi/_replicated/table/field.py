@@ -13,9 +13,10 @@ from ..._capacity.ledger import Account
 from ..codec.added_values import find_value
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import kind_at, look
+from ..codec.table_types import TableBacked
 from ..codec.values import Codec, answering
 from ..context import RUNNING
-from .byte_table import ByteTable, TableBacked
+from .byte_table import ByteTable
 from .keys import key_codec
 from .table_dict import TableDict
 

@@ -23,9 +23,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 from msgspec import msgpack
 
 from ..._capacity.ledger import Account, text_size
+from ..codec.table_types import TableBacked
 from ..formats import ORDERED_TABLE_FORMAT
 from . import field
-from .byte_table import ESCAPED_BYTE, ByteTable, TableBacked, end_of_prefix
+from .byte_table import ESCAPED_BYTE, ByteTable, end_of_prefix
 from .field import Step, TableBackedMapping
 from .keys import decode_text, encode_text
 from .table_dict import TableDict

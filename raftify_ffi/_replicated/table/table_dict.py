@@ -11,12 +11,12 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, V
 from types import MappingProxyType
 from typing import Any, NoReturn
 
+from ..codec.table_types import TableBacked, UnpackedTable
 from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
-from .byte_table import TableBacked
 
 
-class TableDict(dict[Any, Any]):
+class TableDict(UnpackedTable):
     """A dict that passes writes to its table, which then updates the dict. Copies and pickles are plain dicts.
 
     Like a table, it may change during iteration.

@@ -7,15 +7,12 @@ only warn, reject a new version, or use keys of a state's head that older releas
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from ..codec.annotations import Kind
 from ..definition.description import queries_of
+from ..definition.interface import Interface
 from ..definition.signature import Signature
 from ..formats import EXTRA_TYPES_UPGRADE_FORMAT
-
-if TYPE_CHECKING:
-    from ..definition.replicated import Interface
 
 #: The member names and values of each enum, by the place where the class uses it.
 Enums = dict[str, dict[str, str]]

@@ -14,7 +14,7 @@ import msgspec
 from ..._errors import Refused
 from ..codec.additions import Default
 from ..definition.description import part_queries_of, queries_of
-from ..definition.replicated import Interface
+from ..definition.interface import Interface
 from ..definition.signature import Signature
 from .class_checks import Enums, enums_of_command, renumbered
 from .result_fields import result_fields

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from ..codec.widening import unchanged
 from ..context import RESERVED_ATTRIBUTE
 from ..definition.carry_over import has_classes
+from ..definition.interface import Interface
 from ..definition.methods import Method
-from ..definition.replicated import Interface
 from ..definition.upgrades import carry_over_of, has_upgrade
 from .class_checks import problems_of_upgrade
 from .sources import syntax_of

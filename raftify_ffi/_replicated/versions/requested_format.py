@@ -1,4 +1,4 @@
-"""Derives the library format that a class requests from the markers of `formats.py`."""
+"""Derives the library format that a class requests from its markers (`format_markers.py`)."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
+from ..definition.interface import Interface
 from ..definition.layout import Layout
-from ..definition.replicated import Interface, layout_of, versions_of
+from ..definition.replicated import layout_of, versions_of
 from ..formats import CARRY_OVER_FORMAT, CLASS_DEFAULT_FORMAT, CLASS_FORMAT, EXTRA_TYPES_UPGRADE_FORMAT, NO_FORMAT
 from .class_checks import warnings_of
 from .preflight import may_use_carry_over, needs_carry_over, obstacles

@@ -14,8 +14,9 @@ from msgspec import inspect as seen
 from ..codec.added_values import selected, types_within
 from ..codec.additions import Path
 from ..codec.widening import widening
+from ..definition.interface import Interface
 from ..definition.methods import Method
-from ..definition.replicated import Interface, signature_of
+from ..definition.replicated import signature_of
 from ..definition.signature import Signature
 from .history import refused, refused_for_lost_field
 from .result_fields import result_fields, unchecked_fields

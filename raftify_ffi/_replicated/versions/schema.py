@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ..definition.alarm_handlers import marked_later
-from ..definition.replicated import ALARM_HANDLER, Interface
+from ..definition.interface import ALARM_HANDLER, Interface
 from .class_checks import Enums, enums_of, renumbered
 
 _TOKEN: Final = re.compile(r'"(?:\\.|[^"\\])*"|.', re.DOTALL)

@@ -15,8 +15,9 @@ from typing import Annotated, Any, Final
 
 from ... import Refused, Replicated
 from ..._capacity.ledger import Account
-from ..._replicated.formats import Derived
-from ..._replicated.table.byte_table import ByteTable, TableBacked
+from ..._replicated.codec.table_types import TableBacked
+from ..._replicated.definition.format_markers import Derived
+from ..._replicated.table.byte_table import ByteTable
 from ..._replicated.table.field import PIECE_ENTRIES
 from ..._replicated.table.keys import decode_text, encode_text
 from ..._replicated.table.typed import Table

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 from ... import Refused, Replicated
 from ..._capacity.ledger import Sizes
 from ..._replicated.definition.costs import reserve_result
-from ..._replicated.formats import Added, Derived, Removed
+from ..._replicated.definition.format_markers import Added, Derived, Removed
 from ..._replicated.restored import is_lost, lost_in
 from ..._replicated.table.byte_table import ByteTable, entry_size
 from ..._replicated.table.field import PIECE_ENTRIES, Step, pieces

@@ -28,6 +28,7 @@ from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.context import Moment
 from ..._replicated.definition.costs import collect_result, costs, reserve_result
+from ..._replicated.definition.format_markers import Added, Derived, added_in, changed_in, internal_in
 from ..._replicated.definition.signature import wrong_call
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
@@ -35,11 +36,6 @@ from ..._replicated.formats import (
     INLINE_TTL_FORMAT,
     PARTIAL_WRITE_FORMAT,
     RESTORED_FIELDS_FORMAT,
-    Added,
-    Derived,
-    added_in,
-    changed_in,
-    internal_in,
 )
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name

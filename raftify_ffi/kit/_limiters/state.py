@@ -25,16 +25,12 @@ from ..._capacity.eviction import SWEEP_STEP_NAMES, Sweep
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.definition.costs import costs
+from ..._replicated.definition.format_markers import Added, Removed, added_in, changed_in, internal_in
 from ..._replicated.formats import (
     BOOKKEEPING_EVICTION_FORMAT,
     GRADUAL_PRUNING_FORMAT,
     RATE_CHANGE_FORMAT,
     RESTORED_FIELDS_FORMAT,
-    Added,
-    Removed,
-    added_in,
-    changed_in,
-    internal_in,
 )
 from ..._replicated.table.field import pieces
 from ..._replicated.table.ordered import OrderedTable

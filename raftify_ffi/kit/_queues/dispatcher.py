@@ -13,7 +13,8 @@ from typing import Annotated, ClassVar, Final
 
 from ... import query
 from ..._replicated.definition.costs import reserve_result
-from ..._replicated.formats import JOB_TABLE_FORMAT, Added
+from ..._replicated.definition.format_markers import Added
+from ..._replicated.formats import JOB_TABLE_FORMAT
 from .._common.wait_queue import head_moved, head_of
 from .deadlines import DUE, Deadline
 from .job_store import JOBS_PER_ALARM, JobStore, job_alarm

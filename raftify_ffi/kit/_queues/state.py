@@ -19,6 +19,7 @@ from ..._capacity.ledger import text_size
 from ..._capacity.plan import result_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.definition.costs import collect_result, costs, heartbeat, reserve_result
+from ..._replicated.definition.format_markers import Added, added_in, changed_in, internal_in
 from ..._replicated.formats import (
     BOUNDED_STEP_FORMAT,
     BUSY_WORKER_COUNT_FORMAT,
@@ -27,10 +28,6 @@ from ..._replicated.formats import (
     SORTED_DEAD_LETTERS_FORMAT,
     TIMER_QUEUE_FORMAT,
     TIMER_THROTTLE_FORMAT,
-    Added,
-    added_in,
-    changed_in,
-    internal_in,
 )
 from .._common.declaration import BURST_FACTOR, has_spare_memory, is_within_exemption, kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name

@@ -21,15 +21,12 @@ from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.context import RUNNING
 from ..._replicated.definition.costs import collect_result, costs, reserve_result
+from ..._replicated.definition.format_markers import Added, Derived, added_in, internal_in
 from ..._replicated.formats import (
     BOOKKEEPING_EVICTION_FORMAT,
     MIN_TIMER_INTERVAL_FORMAT,
     TIMER_CLEANUP_FORMAT,
     TIMER_REPLACEMENT_FORMAT,
-    Added,
-    Derived,
-    added_in,
-    internal_in,
 )
 from .._common.declaration import has_spare_memory, is_evictable
 from .._common.lengths import check_length

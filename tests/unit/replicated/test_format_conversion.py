@@ -11,8 +11,9 @@ from machines import Replica
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Replicated, command
+from raftify_ffi._replicated.definition.format_markers import Added, Derived, Removed
+from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.formats import Added, Derived, Removed
 from raftify_ffi._replicated.snapshot.rows import head_of
 
 
@@ -89,7 +90,7 @@ def visit(replica: Replica) -> Any:
 
 @pytest.mark.parametrize(("old_class", "new_class"), [(OldWords, Words), (OldBook, Book)], ids=["root", "part"])
 async def test_format_1_snapshots_pass_in_both_directions(old_class: Any, new_class: Any) -> None:
-    assert interface_of(old_class).digest == interface_of(new_class).digest
+    assert hash_of(interface_of(old_class)) == hash_of(interface_of(new_class))
     old, new, loaded = Replica(old_class, format=1), Replica(new_class, format=1), Replica(new_class, format=1)
     assert await old.snapshot() == await new.snapshot()
     assert [add(one, word) for one in (old, new) for word in ("a", "bc")] == [1, 3, 1, 3]

@@ -17,6 +17,7 @@ from msgspec import Meta, msgpack
 from polling import TIMEOUT
 
 from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
+from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.testing import CheckFailed, check
@@ -33,7 +34,7 @@ def in_order(status: Any) -> Any:
 @pytest.mark.parametrize("place", [lambda one: one, lambda one: dict[one, int], in_order])
 async def test_a_node_does_not_start_if_an_enum_member_has_another_value(place: Any) -> None:
     before, reordered = holder_of(place(Status)), holder_of(place(Sorted))
-    assert interface_of(before).digest == interface_of(reordered).digest
+    assert hash_of(interface_of(before)) == hash_of(interface_of(reordered))
     for state in (Machine(before()).first, await Replica(before).snapshot()):
         with pytest.raises(WrongDirectory, match=r"member CANCELLED in .* has changed its value from 3 to 1.*auto\(\)"):
             Machine(reordered()).restore(state)

@@ -18,6 +18,7 @@ import pytest
 from raftify_ffi import InvalidArgument, InvalidConfig, Raft, Refused, Replicated, Timed, command, query
 from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.values import Codec, answering
+from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.random import EntryRandom
 
@@ -418,7 +419,7 @@ def test_a_method_may_be_renamed_and_its_command_keeps_its_name_in_the_log() -> 
             return amount
 
     assert interface_of(After).described() == interface_of(Before).described()
-    assert interface_of(After).digest == interface_of(Before).digest
+    assert hash_of(interface_of(After)) == hash_of(interface_of(Before))
 
 
 def test_a_dataclass_and_a_command_made_of_a_function_will_do() -> None:

@@ -8,6 +8,7 @@ import pytest
 from helpers.replicated.releases import Load
 from helpers.replicated.releases import load as load
 
+from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.releases.code_hashes import Body, Fingerprint
 from raftify_ffi._replicated.releases.comparison import Comparison, Release, release_of
@@ -166,7 +167,7 @@ class Bell(Timed, version=2):
 
 def test_a_marked_on_alarm_has_the_hashes_of_release_0_5_0(load: Load) -> None:
     versions = versions_of(load(BELL).Bell)
-    assert versions[2].digest[:8].hex() == "9e629aaaf9d60fbc"
+    assert hash_of(versions[2])[:8].hex() == "9e629aaaf9d60fbc"
     sources = {name: body.source for name, body in fingerprint_of(versions).bodies(2).items()}
     assert sources == {"Bell.on_alarm": "bb2e90566801", "Bell.pass_time": "015be4c905b6"}
 

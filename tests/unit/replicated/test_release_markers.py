@@ -13,6 +13,7 @@ from msgspec import convert, msgpack
 
 from raftify_ffi import RaftError, Refused
 from raftify_ffi._calls.query_calls import question_of
+from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
 from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT
 from raftify_ffi._replicated.machine.machine import Machine
@@ -90,7 +91,7 @@ async def test_an_added_value_is_refused_as_by_the_old_code_until_it_is_active(
 ) -> None:
     old = load(CHOICES, {"TYPE": annotation}).Shop
     new = load(CHOICES, {"TYPE": annotation}, NEW_CHOICES).Shop
-    assert versions_of(new)[1].digest == versions_of(old)[1].digest != versions_of(new)[2].digest
+    assert hash_of(versions_of(new)[1]) == hash_of(versions_of(old)[1]) != hash_of(versions_of(new)[2])
     replica = Replica(old, format=5)
     calls = [["Shop", 1, "keep", {"value": new_value}], ["Desk", 1, "visit", {}, ["desks", "gone"]]]
     refusals = [refusal_of(replica, call) for call in calls]
@@ -122,7 +123,7 @@ def test_several_versions_can_add_values_to_one_type(load: Load, annotation: str
     edits = [{"TYPE": annotation}, NEW_CHOICES, third]
     newest = versions_of(load(CHOICES, *edits).Shop)
     for version in (1, 2):
-        assert newest[version].digest == versions_of(load(CHOICES, *edits[:version]).Shop)[version].digest
+        assert hash_of(newest[version]) == hash_of(versions_of(load(CHOICES, *edits[:version]).Shop)[version])
 
 
 async def test_an_inactive_value_reaches_no_table_or_snapshot(load: Load) -> None:

@@ -20,6 +20,7 @@ from raftify_ffi._capacity.host import node_memory
 from raftify_ffi._capacity.plan import MemoryPlan
 from raftify_ffi._model.store import Applied
 from raftify_ffi._model.store_interface import Batch
+from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
 from raftify_ffi._replicated.size import estimate
 from raftify_ffi._replicated.size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
@@ -278,7 +279,7 @@ def test_marks_do_not_change_the_version_hash() -> None:
             @command(frees_space=frees_space)
             def clear(self) -> None: ...
 
-        return versions_of(Marked)[1].digest
+        return hash_of(versions_of(Marked)[1])
 
     assert digest(True) == digest(False)
 

@@ -10,6 +10,7 @@ import pytest
 from machines import Replica
 
 from raftify_ffi import WrongDirectory
+from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.rows import head_of
@@ -64,13 +65,13 @@ def library(monkeypatch: pytest.MonkeyPatch) -> Any:
 @pytest.mark.parametrize(("edits", "announced"), IN_0_2_0)
 def test_the_hash_is_that_of_release_0_2_0(library: Any, edits: dict[str, str], announced: str) -> None:
     *_, newest = versions_of(library(edits)).values()
-    assert newest.digest[:8].hex() == announced
+    assert hash_of(newest)[:8].hex() == announced
 
 
 @pytest.mark.parametrize("edits", [edits for edits, _ in IN_0_2_0[4:7]])
 def test_a_later_version_does_not_change_the_hash_of_an_earlier_one(library: Any, edits: dict[str, str]) -> None:
     before, after = versions_of(library({})), versions_of(library(edits))
-    assert [after[version].digest for version in before] == [one.digest for one in before.values()]
+    assert [hash_of(after[version]) for version in before] == [hash_of(one) for one in before.values()]
 
 
 def test_deriving_an_older_signature_leaves_the_declared_one_unchanged(library: Any) -> None:

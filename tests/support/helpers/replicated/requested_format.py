@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from raftify_ffi import Replicated, command
-from raftify_ffi._replicated.formats import (
-    NEWEST_FORMAT,
-    changed_in,
-)
+from raftify_ffi._replicated.definition.format_markers import changed_in
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
 
 NEXT = NEWEST_FORMAT + 1
 
