@@ -109,7 +109,10 @@ def _write(path: Path, data: bytes) -> None:
 
 
 class CodeWatch:
-    """Compares one node's code with the code that ran here before, and with that of the other members."""
+    """Compares one node's code with the code that ran here before, and with that of the other members.
+
+    It implements the machine's `CodeChecks`.
+    """
 
     #: Exists after `check_release`, if the application has commands of its own.
     _gate: ReleaseGate
@@ -121,6 +124,8 @@ class CodeWatch:
         self._stop = stop
         #: Whether the node has no earlier release to compare with, and has yet to compare with the leader's.
         self.needs_cluster = False
+        #: The last index that an earlier run may have applied with different code.
+        self.replays_until = 0
         #: Whether an earlier start ended before it passed that comparison.
         self._repeats_comparison = False
         self._node_id, self._machine, self._file = node_id, machine, directory / _FILE_NAME
@@ -189,7 +194,7 @@ class CodeWatch:
                 history.runs.append(last)
         history.runs = [run for run in history.runs if (run.until or 0) > snapshot_index]
         history.is_restored &= bool(history.runs)
-        self._machine.watch_replay(max((run.until or 0 for run in history.runs), default=0), self._on_replay)
+        self.replays_until = max((run.until or 0 for run in history.runs), default=0)
         history.runs.append(_Run(self._code))
         self._save()
 
@@ -327,12 +332,12 @@ class CodeWatch:
 
     # ---- reports -----------------------------------------------------------------------------------------------------
 
-    def _on_replay(self, name: str | None, index: int) -> None:
-        """Checks a command that earlier code may have applied. None means that a snapshot has replaced the state."""
-        if name is None:
-            if not self._history.is_restored:
-                self._replayed.clear()
-            return
+    def record_restore(self) -> None:
+        if not self._history.is_restored:
+            self._replayed.clear()
+
+    def check_replay(self, name: str, index: int) -> None:
+        """Checks a command that earlier code may have applied."""
         version = self._machine.interface.version
         number, run = next((n, run) for n, run in enumerate(self._history.runs) if index <= (run.until or 0))
         if (number, version) not in self._changes:

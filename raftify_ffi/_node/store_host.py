@@ -153,7 +153,7 @@ class StoreHost:
             scheduler.read_on(QueryThreads(hung_program_of(self._config), scheduler.postpone, node.log))
         if self.machine is not None:
             self.machine.repair_index = native.repair_index
-            self.machine.activated_hash = partial(_activated_hash, native)
+            self.machine.activation.activated_hash = partial(_activated_hash, native)
         self._queries = Queries(native, self.store.query, applier, node.log)
         return applier
 

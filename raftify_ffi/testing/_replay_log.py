@@ -56,7 +56,7 @@ class Replayed(msgspec.Struct):
 async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed:
     alone, done = Alone(factory(), request.recording.version), Replayed()
     if alone.machine is not None:
-        alone.machine.activated_hash = request.recording.activated_hash
+        alone.machine.activation.activated_hash = request.recording.activated_hash
     await alone.must_be_empty()
     if reason := alone.lacks(request.recording.version):
         done.stopped = reason

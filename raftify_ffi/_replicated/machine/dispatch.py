@@ -14,9 +14,9 @@ from ..definition.interface import Interface
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
 from ..definition.signature import Signature, wrong_call
 from ..formats import HEADROOM_FORMAT, INTERNAL_CALL_FORMAT, INTERNAL_PREFIX
-from ..releases.code_hashes import command_name
 from ..snapshot.chunks import ROW
 from ..versions.history import Versions
+from .code_checks import command_name
 
 #: The first bytes of the entries that are more than a plain call.
 _PREFIX_STARTS: Final = frozenset((ROW[:1], INTERNAL_PREFIX[:1], headroom_prefix(1)[:1]))

@@ -5,22 +5,18 @@ log wins, whichever node wrote it, and later ones are ignored. All nodes therefo
 `__init__`, whatever code each of them runs.
 
 `Machine` holds the state and runs commands on it. `dispatch.py` finds the command of an entry, `queries.py` answers
-queries, `versions/activation.py` builds the state of a new version, and `snapshot/rows.py` writes and reads snapshots.
-
-The engine decides at which entry another class version becomes active, and never asks an application to run a version
-that it does not support (S22, versions). `upgrade` builds the new state at that entry. The state's head records its
-actual version, which is still the old one if the upgrade failed.
+queries, `activation.py` switches to a new version, and `snapshot/rows.py` writes and reads snapshots.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 
-from ..._apply.faults import LocalFault, has_memory, is_node_fault
+from ..._apply.faults import LocalFault, has_memory
 from ..._capacity.admission import WorkShare
 from ..._capacity.limits import Limits
 from ..._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
@@ -36,8 +32,8 @@ from ..._model.store_kind import CLASS_PREFIX
 from ..._model.store_requests import ENTRY_POSITION
 from ..._util.latch import Latch
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
-from ..definition.alarm_handlers import interfaces_for_activation, interfaces_for_state, undecided_handlers
-from ..definition.hashes import hash_of, possible_hashes, undecorated_by_hash
+from ..definition.alarm_handlers import interfaces_for_state
+from ..definition.hashes import hash_of, possible_hashes
 from ..definition.interface import Interface, in_format
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
 from ..definition.replicated import Replicated, check_fields, versions_of
@@ -52,9 +48,10 @@ from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
 from ..versions.requested_format import activation_formats, activation_obstacles, requested_format
+from .activation import Activation
+from .code_checks import CodeChecks
 from .dispatch import Dispatcher
 from .inactive_fields import Drafts, guard_fields
-from .next_state import activate, saved_state
 from .queries import answer_query
 from .row_defaults import row_defaults, use_row_defaults
 from .verdicts import frees_space, judge
@@ -64,28 +61,6 @@ from .watch_index import Watched
 _MAX_COPY_BYTES: Final = 4096
 #: The maximum number of versions that a node can announce.
 _MAX_VERSIONS: Final = 64
-
-
-class CodeChecks(Protocol):
-    """Compares the application's code with other code that has applied the log (`_node/changed_code.py`). The methods
-    that check raise `WrongDirectory` to stop the node.
-    """
-
-    #: Whether `check_cluster` must pass before the next entry is applied.
-    needs_cluster: bool
-
-    async def check_cluster(self, version: int) -> None: ...
-
-    async def check_snapshot(self, version: int) -> None: ...
-
-    def check_state(self, interface: Interface, head: dict[str, Any]) -> None: ...
-
-    def check_activation(self, version: int, index: int) -> None: ...
-
-    def record_activation(self, version: int, index: int, *, has_failed: bool) -> None: ...
-
-    def obstacle_to(self, version: int) -> str:
-        """Returns why the members are not ready for a version, or `""`. May be called from any thread."""
 
 
 class Machine(Store, Digests, Quota, ShareOwner):
@@ -141,15 +116,14 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.obstacles = activation_obstacles(type(state))
         #: The node sets this.
         self.code_checks: CodeChecks | None = None
-        #: Returns the hash that the entry at an index has activated, or `""`. The node sets it.
-        self.activated_hash: Callable[[int], Awaitable[str]] | None = None
+        self.activation = Activation(self, self._moment)
         self.activates_versions = type(state).__raftify__.activate == "auto"
         self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
         self.activation_formats = activation_formats(type(state))
         if CARRY_OVER_FORMAT in self.activation_formats.values():
             self.joining_format = CARRY_OVER_FORMAT
         self.digests = self.quota = self
-        self.watched = Watched(self, self._moment)
+        self.watched = Watched(lambda: self.interface, self._moment)
         #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
         self.repair_index: Callable[[], int] = int
         self._digests = ClassDigests()
@@ -174,10 +148,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.snapshot_is_due = asyncio.Event()
         #: Whether the state has fields that the active version lacks.
         self._has_inactive = False
-        #: The last index that an earlier run may have applied with different application code, and the function that
-        #: compares the code of each command up to there (`_node/changed_code.py`).
-        self._replays_until = 0
-        self._on_replay: Callable[[str | None, int], None] = lambda name, index: None
 
     @property
     def index(self) -> int:
@@ -188,10 +158,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def alarmed(self) -> asyncio.Event:
         """Set when the state's alarms need to be checked."""
         return self._moment._alarmed
-
-    def watch_replay(self, until: int, on_replay: Callable[[str | None, int], None]) -> None:
-        """Calls `on_replay` with the name and index of each command up to `until`, and with None after a restore."""
-        self._replays_until, self._on_replay = until, on_replay
 
     def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod:
         """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
@@ -275,7 +241,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """
         if format > self.interface.format:
             self._raise_format(format)
-        moment, state, size, replays_until = self._moment, self.state, self.size, self._replays_until
+        moment, state, size = self._moment, self.state, self.size
+        replays_until = 0 if self.code_checks is None else self.code_checks.replays_until
         dispatcher = self._dispatcher
         name_at, signature_at = dispatcher.name_offset, dispatcher.by_prefix.get
         has_inactive = self._has_inactive
@@ -300,8 +267,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
             moment.index, moment._term, moment.now = index, term, time_us / 1e6
             moment._entry = entry
             if index <= replays_until:
-                for name in dispatcher.fingerprint_names(signature):
-                    self._on_replay(name, index)
+                self._check_replay(signature, index)
             if is_shared:
                 RUNNING.moment = moment
                 if has_inactive:
@@ -328,6 +294,11 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
         return apply
 
+    def _check_replay(self, signature: Signature | PartMethod, index: int) -> None:
+        if self.code_checks is not None:
+            for name in self._dispatcher.fingerprint_names(signature):
+                self.code_checks.check_replay(name, index)
+
     def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
         self._remove_undeclared()
@@ -341,7 +312,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     def _raise_format(self, format: int) -> None:
         if format > self._moment._format and self.has_begun:
-            self._enter(self.declared[self.interface.version].in_format(format), self.state)
+            self.enter(self.declared[self.interface.version].in_format(format), self.state)
 
     def _shared_state_error(self) -> WrongDirectory:
         kind = type(self.state).__name__
@@ -370,68 +341,16 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     # ---- versions ----------------------------------------------------------------------------------------------------
 
-    def obstacle_to_next_version(self) -> str:
-        """Returns why the next version must not be proposed, or `""`. May be called from any thread."""
-        version = self.interface.version + 1
-        if not self.has_begun or version not in self.declared:
-            return ""
-        return self.obstacles.get(version) or (self.code_checks.obstacle_to(version) if self.code_checks else "")
-
     async def upgrade(self, version: int, index: int, format: int = 1) -> None:
         """Upgrades to the version that is active from this index on. On failure, every node raises the same exception
         and the state is unchanged.
         """
         self._moment.index = index
         self._raise_format(format)
-        try:
-            while self.has_begun and self.interface.version < version:
-                await self._decide_alarm_handlers(index)
-                await self._checked_upgrade_to(self.interfaces[self.interface.version + 1], index)
-        except Exception:
-            self.snapshot_is_due.set()
-            raise
+        await self.activation.advance_to(version, index)
 
-    async def _decide_alarm_handlers(self, index: int) -> None:
-        """Lets the logged hash decide which new alarm handlers are commands, so that a replay agrees with the first run."""
-        new = self.declared[self.interface.version + 1]
-        if self.activated_hash is None or not (undecided := undecided_handlers(self.interface, new)):
-            return
-        by_hash = undecorated_by_hash(new.with_private_handlers(frozenset()))
-        undecorated = by_hash.get(await self.activated_hash(index), undecided)
-        self.declared = interfaces_for_activation(self.declared, self.interface, undecorated)
-        self.interfaces = in_format(self.declared, self.interface.format)
-
-    async def _checked_upgrade_to(self, new: Interface, index: int) -> None:
-        if self.code_checks is None:
-            return await self._upgrade_to(new)
-        await self.code_checks.check_cluster(self.interface.version)
-        self.code_checks.check_activation(new.version, index)
-        try:
-            await self._upgrade_to(new)
-        except Exception as error:
-            if not is_node_fault(error):
-                self.code_checks.record_activation(new.version, index, has_failed=True)
-            raise
-        self.code_checks.record_activation(new.version, index, has_failed=False)
-
-    async def _upgrade_to(self, new: Interface) -> None:
-        old = self.interface
-        old_state = self.state
-        recorded = self.versions.row_defaults
-        saved = await saved_state(old, new, old_state, self.versions, self._moment)
-        try:
-            state = await activate(old, new, old_state, self.versions, self._moment, self._object)
-        except Exception as error:
-            if saved and not is_node_fault(error):
-                await self._undo_activation(saved)
-            raise
-
-        use_row_defaults(new, state, self.versions.row_defaults)
-        self._enter(new, state)
-        if new.has_hooks or enums_of(new) != enums_of(old) or self.versions.row_defaults != recorded:
-            self.snapshot_is_due.set()
-
-    async def _undo_activation(self, saved: list[bytes]) -> None:
+    async def undo_activation(self, saved: list[bytes]) -> None:
+        """Restores the snapshot that was taken before a failed activation."""
         reading = Reading(self.declared, self._moment)
         pacer = Pacer()
         try:
@@ -443,7 +362,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         except Exception as error:
             raise LocalFault(f"cannot restore the state from before the failed activation: {error!r}") from error
 
-    def _object(self, interface: Interface) -> Any:
+    def object_for(self, interface: Interface) -> Any:
         """Returns an object for the state of that version."""
         for state in (self.state, self._own):
             if type(state) is interface.cls:
@@ -453,7 +372,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         state.__dict__[RESERVED_ATTRIBUTE] = self._moment
         return state
 
-    def _enter(self, interface: Interface, state: Any) -> None:
+    def enter(self, interface: Interface, state: Any) -> None:
         """Switches to this version, its library format and this state."""
         self.interface, self.state = interface, state
         self.interfaces, self._moment._format = in_format(self.declared, interface.format), interface.format
@@ -528,7 +447,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def _replace_state(self, reading: Reading) -> None:
         head, interface = reading.head, reading.interface
         versions = Versions(interface.version, head or {})
-        state = self._object(interface)
+        state = self.object_for(interface)
         reading.into(state)  # raises if the state is incomplete
         assert head is not None
 
@@ -543,7 +462,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.versions = versions
         self._moment.index, self._moment.now = head["index"], head["time"] / 1e6
         self.has_begun = True
-        self._enter(interface, state)
+        self.enter(interface, state)
         self.size.reset(reading.size)
 
     def _install(self, reading: Reading) -> None:
@@ -552,7 +471,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
             self.code_checks.check_state(reading.interface, reading.head)
         self._replace_state(reading)
         self.first = b""
-        self._on_replay(None, 0)
+        if self.code_checks is not None:
+            self.code_checks.record_restore()
         if obstacle := self.obstacles.get(self.interface.version + 1):
             self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
         for problem in self.problems:

@@ -23,13 +23,13 @@ from ..definition.signature import Signature, wrong_call
 from ..definition.state_id import result_prefix, unwrap_query
 from ..versions.history import refused
 from .dispatch import resolve
-from .machine import Machine
+from .view import MachineView
 
 _encode: Final = msgpack.Encoder().encode
 
 
 def _run_query(
-    machine: Machine,
+    machine: MachineView,
     signature: Signature | PartMethod,
     arguments: bytes | msgspec.Raw,
     ended: Callable[[], None] | None,
@@ -53,7 +53,7 @@ def _run_query(
 
 
 def answer_local_query(
-    machine: Machine,
+    machine: MachineView,
     interface: Interface,
     signature: Signature | PartMethod,
     arguments: bytes,
@@ -72,7 +72,9 @@ def answer_local_query(
         raise ApplyError(text_of(error), committed=False) from error
 
 
-def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None, is_wrapped: bool = False) -> bytes:
+def answer_query(
+    machine: MachineView, data: bytes, ended: Callable[[], None] | None, is_wrapped: bool = False
+) -> bytes:
     """Answers a query from the current state. Any exception is sent to the caller."""
     if not is_wrapped and (wrapped := unwrap_query(data)) is not None:
         return result_prefix(machine.state.raft, machine.repair_index()) + answer_query(machine, wrapped, ended, True)
@@ -100,12 +102,12 @@ def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None
     return _run_query(machine, _signature(machine, asked), asked.arguments, ended)
 
 
-def _description(machine: Machine, path: bytes) -> Description:
+def _description(machine: MachineView, path: bytes) -> Description:
     def describe(interface: Interface) -> Description:
         return description_of_part(interface, resolve(interface, path).part) if path else description_of(interface)
 
     description = describe(machine.interface)
-    description.obstacle = machine.obstacle_to_next_version()
+    description.obstacle = machine.activation.obstacle_to_next_version()
     active = {method.name for method in description.methods}
     for version in range(description.version + 1, max(machine.interfaces) + 1):
         with suppress(Refused):  # that version lacks the part
@@ -115,7 +117,7 @@ def _description(machine: Machine, path: bytes) -> Description:
     return description
 
 
-def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
+def _of_part(machine: MachineView, asked: EncodedCall) -> PartMethod:
     """Looks up the query of a part. Parts have no versions of their own, so the node validates the arguments and the
     caller validates the result.
     """
@@ -134,7 +136,7 @@ def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
     return machine.of_part(target, signature, None)
 
 
-def _signature(machine: Machine, asked: EncodedCall) -> Signature:
+def _signature(machine: MachineView, asked: EncodedCall) -> Signature:
     """Returns the query's signature in the active version. Raises if this node can tell that the caller expects a
     different signature.
     """

@@ -29,13 +29,13 @@ from ..definition.part_paths import ResolvedPath
 from ..definition.replicated import signature_of
 from ..definition.signature import wrong_call
 from ..formats import HEADROOM_FORMAT
-from .machine import Machine
+from .view import MachineView
 
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100
 
 
-def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
+def judge(machine: MachineView, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
     judged = _BatchJudge(machine, batch, is_exempt)
     return [judged.verdict(command) for command, _ in batch.proposals]
 
@@ -43,7 +43,7 @@ def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bo
 class _BatchJudge:
     """Judges the commands of one batch in order, and adds up what the accepted ones may add to each limit."""
 
-    def __init__(self, machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> None:
+    def __init__(self, machine: MachineView, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> None:
         self._machine, self._batch, self._is_exempt = machine, batch, is_exempt
         self._cluster, self._prefixes = _cluster_limit(machine, batch.full), machine.limits.prefixes
         self._by_prefix: dict[str, Limit | None] = {}
@@ -107,7 +107,7 @@ class _BatchJudge:
         return WAIT
 
 
-def _cluster_limit(machine: Machine, is_full: bool) -> Limit | None:
+def _cluster_limit(machine: MachineView, is_full: bool) -> Limit | None:
     """Returns None if no quota is enforced. The engine decides whether the state is full."""
     machine.size.refresh_limit()
     if (limit := machine.limits.of("")) is None:
@@ -116,7 +116,7 @@ def _cluster_limit(machine: Machine, is_full: bool) -> Limit | None:
     return limit
 
 
-def checked_growth(machine: Machine, entry: bytes, room: float = inf, pending: int = 0) -> int:
+def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pending: int = 0) -> int:
     """Returns the bytes that a large command may add to the state, and 0 for a small one. Raises if a node cannot afford
     to decode and run it. A call that certainly fits into `room` is not read in full.
 
@@ -158,7 +158,7 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf, pending: i
     return growth
 
 
-def _small_growth(machine: Machine, entry: bytes, pending: int) -> int:
+def _small_growth(machine: MachineView, entry: bytes, pending: int) -> int:
     """Returns the growth that a small command declares, or 0."""
     if not machine.has_begun:
         return 0
@@ -178,7 +178,11 @@ def _declaration(cls: type[Any], name: str) -> Command[Any, Any, Any] | None:
 
 
 def _declared_growth(
-    machine: Machine, steps: list[tuple[Part, Any]], command: Command[Any, Any, Any], call: EncodedCall, pending: int
+    machine: MachineView,
+    steps: list[tuple[Part, Any]],
+    command: Command[Any, Any, Any],
+    call: EncodedCall,
+    pending: int,
 ) -> int:
     """Returns the growth that a command declares. Raises if its result could be too large for the smallest member."""
     if (cost := command.cost) is None or cost.growth is None:
@@ -206,14 +210,14 @@ def _describe(call: EncodedCall) -> str:
     return f"one call to {call.cls[:100]}.{call.name[:100]}"
 
 
-def resolved_path(machine: Machine, path: bytes) -> ResolvedPath:
+def resolved_path(machine: MachineView, path: bytes) -> ResolvedPath:
     target: ResolvedPath | None = machine.part_methods.get(path)
     if target is None:
         machine.part_methods.keep(path, target := ResolvedPath(machine.interface, path), len(path))
     return target
 
 
-def part_at(machine: Machine, steps: Iterable[tuple[Part, Any]]) -> Any:
+def part_at(machine: MachineView, steps: Iterable[tuple[Part, Any]]) -> Any:
     """Returns the object at the end of a path, or None if it does not exist yet."""
     target: Any = machine.state
     for part, key in steps:
@@ -223,7 +227,7 @@ def part_at(machine: Machine, steps: Iterable[tuple[Part, Any]]) -> Any:
     return target
 
 
-def frees_space(machine: Machine, entry: bytes) -> bool:
+def frees_space(machine: MachineView, entry: bytes) -> bool:
     """Returns whether the call is marked as freeing space. An entry that is no valid call is accepted too: it adds
     nothing, and applying it gives the caller the right error.
     """

@@ -15,16 +15,17 @@ Invariants:
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
 from ..._model.call_format import read_call
 from ..context import Moment
+from ..definition.interface import Interface
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
 from ..definition.replicated import signature_of
 from ..definition.state_id import unwrap_query
-from .machine import Machine
 
 #: The maximum number of registered queries. It exceeds a node's limit on concurrent watches.
 _MAX_QUERIES: Final = 20_000
@@ -38,8 +39,8 @@ Key = tuple[Any, ...]
 class Watched:
     """Indexes one node's watched queries by the changes that affect them. Only used on the node's home loop."""
 
-    def __init__(self, machine: Machine, moment: Moment) -> None:
-        self._machine = machine
+    def __init__(self, active_interface: Callable[[], Interface], moment: Moment) -> None:
+        self._active_interface = active_interface
         self._moment = moment
         #: The engine's latest token for each encoded query: for queries whose changes are reported, and for all others.
         self._by_key: dict[Key, dict[bytes, int]] = {}
@@ -73,7 +74,7 @@ class Watched:
             asked = read_call(unwrap_query(data) or data)
             if not bytes(asked.path):
                 return None
-            target = ResolvedPath(self._machine.interface, asked.path)
+            target = ResolvedPath(self._active_interface(), asked.path)
             if asked.cls != target.part.kind or asked.name not in (target.named or ()):
                 return None
             arguments = signature_of(getattr(target.part.cls, asked.name)).values(asked.arguments)

@@ -181,11 +181,6 @@ def if_distinct(hashes: Iterable[str]) -> tuple[str, ...]:
     return variants if len(set(variants)) > 1 else ()
 
 
-def command_name(kind: str, name: str) -> str:
-    """Returns the name under which a command of this class or part is compared."""
-    return f"{kind}.{name}"
-
-
 def hook_name(version: int) -> str:
     """Returns the name under which a class's `on_activation` methods of one version are compared."""
     return f"{_HOOK}{version})"

@@ -29,17 +29,10 @@ from ..definition.layout import Part
 from ..definition.replicated import layout_of
 from ..definition.signature import Signature
 from ..definition.upgrades import has_upgrade
+from ..machine.code_checks import command_name
 from ..versions.preflight import is_upgrade_called
 from .application import Application
-from .code_hashes import (
-    DEFAULT_PREFIX,
-    UPGRADE,
-    Body,
-    Fingerprint,
-    command_name,
-    hook_name,
-    short_hash,
-)
+from .code_hashes import DEFAULT_PREFIX, UPGRADE, Body, Fingerprint, hook_name, short_hash
 from .code_walk import VersionWalk, Walk, any_constant, plain_constant
 
 _PYTHON: Final = sys.implementation.cache_tag or ""
