@@ -11,8 +11,7 @@ from msgspec import msgpack
 from .._errors import ApplyError, FormatTooNew, InvalidArgument
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._model.watch import Plain
-from .._replicated.definition.description import Description
-from .._replicated.definition.interface import LIBRARY
+from .._replicated.api.classes import LIBRARY, Description
 from .._replicated.formats import CARRY_OVER_FORMAT
 from .caller import Caller
 from .routes import call_prefix

@@ -25,7 +25,7 @@ from .._model.status import Role, Status, not_joined
 from .._model.tls import TlsConfig
 from .._model.watch import Question, Watch, answer_to
 from .._model.wrong_cluster import check_cluster_kind, unreadable_result
-from .._replicated.definition.methods import Method, Query
+from .._replicated.api.classes import Method, Query
 from .batcher import AbandonedBatches
 from .call_marks import LATEST
 from .calls import Path

@@ -26,7 +26,7 @@ from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._replicated.definition.methods import Method, P, Query, R, S
+from .._replicated.api.classes import Method, P, Query, R, S
 from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
 from .client_threads import ClientThreads

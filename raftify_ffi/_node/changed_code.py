@@ -23,13 +23,20 @@ from .._errors import RaftError, WrongDirectory
 from .._ffi.logs import NodeLog
 from .._ffi.node_status import NativeStatus
 from .._model.config import Config
-from .._replicated.definition.interface import Interface
+from .._replicated.api.classes import Interface
+from .._replicated.api.nodes import (
+    DEFAULT_PREFIX,
+    Fingerprint,
+    Machine,
+    Release,
+    fingerprint_of,
+    hook_name,
+    needs_carry_over,
+    release_of,
+    shown_name,
+    unused_upgrade,
+)
 from .._replicated.formats import CARRY_OVER_FORMAT
-from .._replicated.machine.machine import Machine
-from .._replicated.releases.code_hashes import DEFAULT_PREFIX, Fingerprint, hook_name, shown_name
-from .._replicated.releases.comparison import Release, release_of, unused_upgrade
-from .._replicated.releases.fingerprint import fingerprint_of
-from .._replicated.versions.preflight import needs_carry_over
 from .._util.escape import escape
 from .._util.threads import in_thread
 from .release_gate import Deployments, ReleaseGate

@@ -8,7 +8,7 @@ from .._errors import Closed, FormatTooNew, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode, NodeRequest
 from .._model.status import Role
-from .._replicated.machine.machine import Machine
+from .._replicated.api.nodes import Machine
 from .running import RunningNode
 
 

@@ -25,7 +25,7 @@ from .._model.config import Config
 from .._model.events import event_from_json
 from .._model.store_interface import Store
 from .._model.store_kind import SQL_STORE
-from .._replicated.machine.machine import Machine
+from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
 from .._util.monkey_patching import in_notebook
 from .directory_conflict import DirectoryConflict

@@ -12,8 +12,8 @@ from typing import Final
 from .._errors import RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
+from .._replicated.api.nodes import Machine
 from .._replicated.formats import NEWEST_FORMAT
-from .._replicated.machine.machine import Machine
 from .._util.cancel_scope import cancel_all
 from .alarm_clock import keep_time
 from .changed_code import CodeWatch

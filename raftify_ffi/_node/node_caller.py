@@ -31,15 +31,19 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
-from .._replicated.definition.description import query_at
-from .._replicated.definition.interface import Interface
-from .._replicated.definition.methods import Command, Method, Query
-from .._replicated.definition.part_paths import PartMethod
-from .._replicated.definition.signature import Signature
-from .._replicated.machine.machine import Machine
-from .._replicated.machine.queries import answer_local_query
-from .._replicated.versions.history import refused
-from .._replicated.versions.results import check_older_caller, result_reader
+from .._replicated.api.classes import (
+    Command,
+    Interface,
+    Method,
+    PartMethod,
+    Query,
+    Signature,
+    check_older_caller,
+    query_at,
+    refused,
+    result_reader,
+)
+from .._replicated.api.nodes import Machine, answer_local_query
 from .query_batches import QueryBatches
 from .read import Read
 from .running import RunningNode

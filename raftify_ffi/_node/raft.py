@@ -41,8 +41,8 @@ from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket, ticket_for_node
 from .._model.tls import TlsConfig, pinned
 from .._model.watch import Watch
-from .._replicated.definition.methods import Method, P, Query, R
-from .._replicated.machine.machine import machine_of
+from .._replicated.api.classes import Method, P, Query, R
+from .._replicated.api.nodes import machine_of
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import despite_cancellation

@@ -8,7 +8,7 @@ from typing import Final
 from .._errors import RaftError, Removed
 from .._ffi.node import NativeNode
 from .._model.background import CLOSED
-from .._replicated.machine.machine import Machine
+from .._replicated.api.nodes import Machine
 from .running import RunningNode
 
 _RETRY_DELAY_S: Final = 0.5

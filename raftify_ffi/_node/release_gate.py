@@ -10,10 +10,8 @@ import msgspec
 from .._bridge.stored_version import StoredVersion
 from .._errors import WrongDirectory
 from .._model.config import DOWNTIME_PREFIX, Config
-from .._replicated.definition.interface import Interface
-from .._replicated.releases.code_hashes import DEFAULT_PREFIX, Fingerprint
-from .._replicated.releases.comparison import Comparison, Release
-from .._replicated.versions.schema import Change, listed
+from .._replicated.api.classes import Interface
+from .._replicated.api.nodes import DEFAULT_PREFIX, Change, Comparison, Fingerprint, Release, listed
 
 #: How many earlier releases, and accepted pairs of them, a node remembers.
 _MAX_REMEMBERED: Final = 32

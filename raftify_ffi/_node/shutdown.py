@@ -24,7 +24,7 @@ from .._ffi.node import NativeNode
 from .._ffi.timeouts import milliseconds
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
 from .._model.status import Role
-from .._replicated.machine.machine import Machine
+from .._replicated.api.nodes import Machine
 from .._util.latch import Latch
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .final_snapshot import take_final_snapshot

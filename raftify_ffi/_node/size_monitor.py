@@ -9,7 +9,7 @@ from typing import Final
 
 from .._ffi.logs import NodeLog
 from .._model.quota import WARNING_FRACTION, quota_warning
-from .._replicated.size.estimate import TIME_SHARE, StateSize
+from .._replicated.api.nodes import TIME_SHARE, StateSize
 from .running import RunningNode
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.

@@ -34,7 +34,7 @@ from .._model.reentrancy import as_store
 from .._model.status import ShareStatus
 from .._model.store_interface import Host, Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
-from .._replicated.machine.machine import Machine
+from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
 from .changed_code import CodeWatch
 from .readiness import watch_readiness

@@ -127,7 +127,7 @@ class _Running(threading.local):
     asks: bool = False
     #: The memory that this query has reserved for its result (`costs.py`).
     reservation: Reservation | None = None
-    #: The running command's drafts of the fields that the active version lacks (`versions/inactive_fields.py`).
+    #: The running command's drafts of the fields that the active version lacks (`machine/inactive_fields.py`).
     drafts: Any = None
 
 

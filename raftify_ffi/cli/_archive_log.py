@@ -12,7 +12,7 @@ import click
 from .._archive.catalog import Catalog, Extent
 from .._archive.layout import Chunk
 from .._model.store_kind import SQL_STORE
-from .._replicated.snapshot.display import shown
+from .._replicated.api.stored import shown
 from . import _archive_source as archives
 from . import _decode, _options, _progress, _render
 from ._exit import InvalidUsage

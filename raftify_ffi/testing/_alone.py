@@ -14,10 +14,8 @@ from .._apply.replies import text_of
 from .._errors import InvalidArgument
 from .._model.store import Applied, placed
 from .._model.store_interface import Batch
-from .._replicated.definition.part_paths import ResolvedPath
-from .._replicated.definition.replicated import signature_of
-from .._replicated.machine.inactive_fields import inactive_fields
-from .._replicated.machine.machine import machine_of
+from .._replicated.api.classes import ResolvedPath, signature_of
+from .._replicated.api.nodes import inactive_fields, machine_of
 from ._states import State, snapshot_of, state_of_object
 
 

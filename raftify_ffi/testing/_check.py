@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from .. import Replicated
 from .._apply.byte_store import inspect_store
 from .._errors import InvalidArgument
-from .._replicated.machine.machine import Machine
+from .._replicated.api.nodes import Machine
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference

@@ -34,7 +34,7 @@ from .._model.config import Config
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
 from .._node.raft import Raft
-from .._replicated.definition.methods import Method, P, R
+from .._replicated.api.classes import Method, P, R
 from .._util.introspect import signature
 from ._equality import Comparison
 from ._links import Links

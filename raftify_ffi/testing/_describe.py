@@ -7,8 +7,7 @@ from typing import Any
 
 import msgspec
 
-from .._replicated.releases.comparison import Release, release_of
-from .._replicated.releases.fingerprint import fingerprint_of
+from .._replicated.api.nodes import Release, fingerprint_of, release_of
 from ._alone import Alone
 
 

@@ -15,9 +15,8 @@ from typing import Final
 
 from .._errors import InvalidArgument
 from .._model.config import DOWNTIME_PREFIX
-from .._replicated.releases.comparison import Comparison
-from .._replicated.snapshot.display import shown
-from .._replicated.versions.schema import Change
+from .._replicated.api.nodes import Change, Comparison
+from .._replicated.api.stored import shown
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
 from ._recording import Recording, recorded

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from .. import Replicated
-from .._replicated.codec.table_types import TableBacked
-from .._replicated.context import RESERVED_ATTRIBUTE
+from .._replicated.api.classes import RESERVED_ATTRIBUTE
+from .._replicated.api.parts import TableBacked
 
 if TYPE_CHECKING:
     from .._model.store_interface import Store

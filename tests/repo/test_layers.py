@@ -2,6 +2,8 @@
 
 import ast
 import inspect
+from functools import cache
+from graphlib import TopologicalSorter
 from importlib.util import resolve_name
 from pathlib import Path
 
@@ -33,11 +35,13 @@ LAYERS = [
     ["_monitor"],
     ["_archive"],
     ["_run"],
-    ["contrib", "dbapi", "testing"],
+    ["testing"],
+    ["dbapi"],
+    ["contrib"],
     ["_pyinstaller", "cli", "compat", "demo"],
 ]
 HEIGHT = {name: height for height, names in enumerate(LAYERS) for name in names}
-#: The same for the inside of the kit and of SQL, except that names in one row must not import each other.
+#: The same for the inside of three packages, except that names in one row must not import each other.
 KIT_LAYERS = [
     ["_common"],
     ["_channels", "_counters", "_dicts", "_leases", "_limiters", "_prefixes", "_queues", "_sets"],
@@ -57,9 +61,23 @@ SQL_LAYERS = [
     ["node_store"],
     ["store"],
 ]
+REPLICATED_LAYERS = [
+    ["__init__", "formats"],
+    ["random"],
+    ["context"],
+    ["restored"],
+    ["codec"],
+    ["table"],
+    ["definition"],
+    ["timed", "versions"],
+    ["digest", "size", "snapshot"],
+    ["machine"],
+    ["releases"],
+    ["api"],
+]
 INNER_HEIGHTS = {
     package: {name: height for height, names in enumerate(layers) for name in names}
-    for package, layers in (("kit", KIT_LAYERS), ("_sql", SQL_LAYERS))
+    for package, layers in (("kit", KIT_LAYERS), ("_sql", SQL_LAYERS), ("_replicated", REPLICATED_LAYERS))
 }
 
 
@@ -67,8 +85,10 @@ def files_of(path):
     return [*PACKAGE.glob(f"{path}.py"), *PACKAGE.glob(f"{path}/**/*.py")]
 
 
+@cache
 def imports_of(file):
-    """Yields the package's modules that a file imports, as lists of names. Type-checking imports count too."""
+    """Returns what a file imports from the package, as lists of names. Lazy and type-checking imports count too."""
+    found = []
     package = ".".join(file.relative_to(PACKAGE.parent).parts[:-1])
     for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
         if isinstance(node, ast.ImportFrom):
@@ -78,7 +98,8 @@ def imports_of(file):
             targets = [alias.name for alias in node.names]
         else:
             continue
-        yield from (target.split(".")[1:] for target in targets if target.startswith("raftify_ffi."))
+        found += [target.split(".")[1:] for target in targets if target.startswith("raftify_ffi.")]
+    return found
 
 
 def test_every_top_level_module_has_a_layer():
@@ -117,6 +138,40 @@ def test_a_layer_of_a_package_imports_only_from_below(package):
         and heights[name] >= heights[layer]
     ]
     assert not_below == []
+
+
+def test_replicated_has_no_import_circles():
+    files = {file.relative_to(PACKAGE).with_suffix("").parts: file for file in files_of("_replicated")}
+    graph = {module: set() for module in files}
+    for module, file in files.items():
+        for target in imports_of(file):
+            parent = tuple(target[:-1])
+            graph[module] |= files.keys() & {tuple(target), parent, (*parent, "__init__")}
+
+    assert ("_replicated", "formats") in graph["_replicated", "context"]
+    TopologicalSorter(graph).prepare()  # a CycleError names the files
+
+
+def imports_from_replicated():
+    """Yields what other packages import. The public names are exempt, so that each loads only its own module."""
+    for layer in sorted(HEIGHT.keys() - {"__init__", "_replicated"}):
+        for file in files_of(layer):
+            yield from ((file, target[1:]) for target in imports_of(file) if target[0] == "_replicated")
+
+
+def test_other_packages_import_replicated_through_its_entry_points():
+    direct = [
+        f"{file.relative_to(PACKAGE)} imports {'.'.join(target)}"
+        for file, target in imports_from_replicated()
+        if target[:1] not in (["api"], ["formats"])
+    ]
+    assert direct == [], "export the name from a module in raftify_ffi/_replicated/api, and import it from there"
+
+
+def test_the_entry_points_of_replicated_export_only_what_is_used():
+    exported = {(file.stem, target[-1]) for file in files_of("_replicated/api") for target in imports_of(file)}
+    used = {tuple(target[1:]) for _, target in imports_from_replicated() if target[:1] == ["api"]}
+    assert exported == used
 
 
 def is_untyped_access(target):

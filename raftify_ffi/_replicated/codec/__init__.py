@@ -1,1 +1,11 @@
-"""Checks type annotations, and encodes and decodes the values of replicated classes."""
+"""Checks type annotations, and encodes and decodes the values of replicated classes.
+
+- `generics.py`: classes with type parameters. `hints.py`: resolving annotations.
+- `annotations.py`: the types that survive a round trip, and their text.
+- `type_syntax.py`: the parser of that text. `type_text.py`: the types that it describes.
+- `values.py`: encoding and decoding. `validation.py`: validation of untrusted calls.
+- `stored.py`: decoding that preserves stored values. `compare.py`: values changed by decoding.
+- `shapes.py`: the pieces of a large value. `zones.py`: time zones in snapshots.
+- `additions.py` and `defaults.py`: `Since`. `added_values.py`: added enum and `Literal` values.
+- `widening.py`: conversion to wider types. `json_type.py`: `Json`. `table_types.py`: tables.
+"""

@@ -1,0 +1,11 @@
+"""What a `class` statement declares, and the checks that run when it is inspected.
+
+- `replicated.py`: the base class, which inspects its subclasses. `methods.py`: the decorators.
+- `interface.py`: one version of a class. `hashes.py`: how members compare it.
+- `alarm_handlers.py`: whether `on_alarm` is a command. `description.py`: a class as plain data.
+- `signature.py`: a method in one version. `arguments.py`: its arguments.
+- `query_check.py`: queries that change the state. `state_id.py`: noticing a replaced state.
+- `layout.py`: the fields and parts. `part_paths.py`: finding a part and running its methods.
+- `upgrades.py`: the versions that a class covers. `carry_over.py`: the fields that a migration keeps.
+- `format_markers.py`, `costs.py` and `accounts.py`: the formats and memory of the library's parts.
+"""

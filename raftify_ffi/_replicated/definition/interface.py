@@ -25,7 +25,7 @@ class Interface:
     `in_format`.
 
     `@command` above `on_alarm` may only mark a change to it. `private_handlers` names the handlers that are therefore no
-    commands in this cluster (`versions/alarm_handlers.py`).
+    commands in this cluster (`definition/alarm_handlers.py`).
     """
 
     def __init__(

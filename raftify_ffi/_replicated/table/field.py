@@ -57,7 +57,7 @@ class TableType:
         return _table_type, (self.where, self._annotation, self._recorded)
 
     def with_row_defaults(self, recorded: list[Default]) -> TableType:
-        """Returns the type of a table whose older rows have these defaults (`versions/row_defaults.py`)."""
+        """Returns the type of a table whose older rows have these defaults (`machine/row_defaults.py`)."""
         own = {one.place: one.data for one in self.row_defaults}
         if all(own.get(one.place) == one.data for one in recorded):
             return self

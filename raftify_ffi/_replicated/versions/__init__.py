@@ -1,13 +1,9 @@
-"""Versions of a `Replicated` class.
+"""How the versions of a `Replicated` class relate to each other.
 
-- `history.py`: which calls the active version accepts. `upgrades.py`: upgrade checks.
-- `activation.py`: building the state of the next version. `carry_over.py`: the fields that a migration keeps.
-- `preflight.py`: what is checked before an activation is proposed.
-- `row_defaults.py`: the defaults of a table's older rows. `results.py`: results for callers of another version.
-- `hashes.py`: how members compare their definitions of a version. `class_checks.py`: what the hash does not cover.
-- `inactive_fields.py`: added fields before their version is active.
-- `fingerprint.py`, `code_walk.py`, `sources.py` and `python_quirks.py`: hashes of command bodies.
-- `code_hashes.py`: their comparison.
-- `schema.py` and `releases.py`: the differences between two releases, and what to write for them.
-- `_node/changed_code.py` and `_node/release_gate.py`: what a node does about those.
+- `history.py`: which calls the active version accepts.
+- `results.py` and `result_fields.py`: results for callers of another version.
+- `class_checks.py`: what a version's hash does not cover.
+- `preflight.py`: what is checked before an activation is proposed. `sources.py`: syntax trees.
+- `requested_format.py`: the library format that a class needs.
+- `schema.py`: the differences between two schemas, and what to write for them.
 """

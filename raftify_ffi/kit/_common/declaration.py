@@ -5,10 +5,9 @@ from __future__ import annotations
 from typing import Any, Final, TypeVar
 
 from ..._capacity.ledger import Account
-from ..._replicated.definition.methods import Command
-from ..._replicated.definition.replicated import Replicated, declared_fields_only
+from ..._replicated.api.classes import Command, Replicated
+from ..._replicated.api.parts import Timed, declared_fields_only
 from ..._replicated.formats import BOOKKEEPING_EVICTION_FORMAT
-from ..._replicated.timed import Timed
 
 T = TypeVar("T", bound=type[Any])
 

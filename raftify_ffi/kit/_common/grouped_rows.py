@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from itertools import dropwhile
 from typing import TYPE_CHECKING, Any
 
-from ..._replicated.table.table_dict import read_only_dict
+from ..._replicated.api.parts import read_only_dict
 
 if TYPE_CHECKING:
-    from ..._replicated.table.ordered import GroupedTable
+    from ..._replicated.api.parts import GroupedTable
 
 
 class GroupedRows:

@@ -10,7 +10,7 @@ from typing import Annotated, AnyStr, Final, TypeVar
 from msgspec import Meta
 
 from ..._errors import InvalidArgument
-from ..._replicated.definition.costs import reserve_result
+from ..._replicated.api.parts import reserve_result
 from .values import count_of
 
 V = TypeVar("V")

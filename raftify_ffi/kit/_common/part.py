@@ -14,7 +14,7 @@ from ..._client.repeat import Repeater
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
-from ..._replicated.definition.methods import Method, P, Query
+from ..._replicated.api.classes import Method, P, Query
 from .breaker import CircuitBreaker
 from .upgrade import check_release
 

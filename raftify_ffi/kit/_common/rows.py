@@ -7,7 +7,7 @@ from typing import Annotated, ClassVar, Generic, TypeVar
 
 from ... import Replicated
 from ..._capacity.ledger import Sizes
-from ..._replicated.definition.format_markers import Derived
+from ..._replicated.api.parts import Derived
 
 N = TypeVar("N")
 K = TypeVar("K")

@@ -13,8 +13,8 @@ from typing import Any, Final, Generic, TypeVar
 from ..._errors import Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
-from ..._replicated.definition.methods import P, Query
-from ..._replicated.definition.state_id import StateId, split_result, wrap_query
+from ..._replicated.api.classes import P, Query
+from ..._replicated.api.parts import StateId, split_result, wrap_query
 from .part import PartProxy
 from .upgrade import lacks_state_ids
 

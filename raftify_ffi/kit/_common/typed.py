@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 import msgspec
 
 from ..._errors import InvalidArgument
-from ..._replicated.codec.compare import field_names, identical, loss
+from ..._replicated.api.classes import field_names, identical, loss
 from .errors import WrongType
 from .values import value_of, written
 

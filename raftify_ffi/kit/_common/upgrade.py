@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from ..._errors import Refused
-from ..._replicated.definition.methods import Method
-from ..._replicated.definition.state_id import QUERY_NAME
+from ..._replicated.api.classes import Method
+from ..._replicated.api.parts import QUERY_NAME
 
 OLDER_RELEASE: Final = "raftify.older_release"
 

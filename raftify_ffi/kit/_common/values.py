@@ -17,7 +17,7 @@ from msgspec import Meta, msgpack
 from ..._errors import InvalidArgument
 from ..._ffi.durations import DURATION_FORMS, to_seconds
 from ..._model.sizes import SIZE_FORMS, to_bytes
-from ..._replicated.codec.validation import contents
+from ..._replicated.api.classes import contents
 
 T = TypeVar("T")
 

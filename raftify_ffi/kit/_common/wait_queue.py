@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from ..._model.watch import Watch
 
 if TYPE_CHECKING:
-    from ..._replicated.context import Moment
+    from ..._replicated.api.classes import Moment
 
 #: Within this many positions of the head, a waiter watches for its own turn.
 _NEAR_HEAD_POSITIONS: Final = 64

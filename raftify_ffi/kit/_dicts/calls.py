@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, NamedTuple
 from ..._calls.batcher import RETRY_ALONE, ByName
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
-from ..._replicated.definition.arguments import MAX_COMMAND_ITEMS
+from ..._replicated.api.classes import MAX_COMMAND_ITEMS
 from .._common.errors import WrongType
 from .._common.part import PartProxy
 from .._common.typed import V, ValueCodec

@@ -21,8 +21,16 @@ from msgspec import Meta
 from ... import Refused, Timed, command, query
 from ..._capacity.ledger import Sizes, text_size
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.definition.costs import collect_result, costs, heartbeat, reserve_result
-from ..._replicated.definition.format_markers import Added, Derived, added_in, changed_in
+from ..._replicated.api.parts import (
+    Added,
+    Derived,
+    added_in,
+    changed_in,
+    collect_result,
+    costs,
+    heartbeat,
+    reserve_result,
+)
 from ..._replicated.formats import BOUNDED_STEP_FORMAT
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length

@@ -8,9 +8,7 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from ..._replicated.table.field import Step
-from ..._replicated.table.keys import decode_text, encode_text
-from ..._replicated.table.ordered import POSITION_BYTES, K, OrderedTable, V, in_order
+from ..._replicated.api.parts import POSITION_BYTES, K, OrderedTable, Step, V, decode_text, encode_text, in_order
 
 #: A rate and a burst.
 Setting = tuple[float, int]

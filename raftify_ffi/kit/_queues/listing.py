@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sized
 from typing import Any, TypeVar
 
-from ..._replicated.definition.methods import Query
+from ..._replicated.api.classes import Query
 from .._common.namespace import Namespace
 from .._common.paging import wanted
 from .._common.part import PartProxy
