@@ -7,18 +7,16 @@ from __future__ import annotations
 
 import enum
 import json
-import re
-from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from collections.abc import Hashable, Iterator
+from typing import Final, NamedTuple
 
 import msgspec
 
+from ..codec.type_syntax import Member, Named, Record, TypeSyntax, Value, parse_signature, parse_type
 from ..definition.alarm_handlers import marked_later
 from ..definition.interface import ALARM_HANDLER, Interface
 from .class_checks import Enums, enums_of, renumbered
 
-_TOKEN: Final = re.compile(r'"(?:\\.|[^"\\])*"|.', re.DOTALL)
-_CONTAINER: Final = re.compile(r"(\w+)\[(.*)\](\(.*\))?", re.DOTALL)
 _MAX_TYPE_CHARS: Final = 60
 _MAX_LISTED_CHANGES: Final = 8
 
@@ -80,33 +78,21 @@ def schema_changes(old: Schema, new: Schema, version: int) -> list[Change]:
     return list(dict.fromkeys(_Comparison(old, new, version).changes()))
 
 
-def _split(text: str, separator: str) -> list[str]:
-    """Splits at each separator that is outside brackets and strings."""
-    pieces = []
-    start = depth = 0
-    for token in _TOKEN.finditer(text):
-        depth += (token[0] in ("(", "[", "{")) - (token[0] in (")", "]", "}"))
-        if depth == 0 and token.start() >= start and text.startswith(separator, token.start()):
-            pieces.append(text[start : token.start()])
-            start = token.start() + len(separator)
-    return [*pieces, text[start:]] if text else []
+def _parsed(text: str) -> TypeSyntax:
+    """Text that cannot be parsed, such as a part with a bracket in its name, is compared as a whole."""
+    try:
+        return parse_type(text)
+    except ValueError:
+        return TypeSyntax(text, [Named(text, text, None, {})])
 
 
-def _entries(record: str) -> dict[str, str]:
-    """Returns the types of a record's fields, or of a command's arguments. A Struct's tag has an empty type."""
-    return {name: text for name, _, text in (entry.partition(": ") for entry in _split(record[1:-1], ", "))}
-
-
-def _is_value(text: str) -> bool:
-    return text[:1] in '"-0123456789'
-
-
-def _category(text: str) -> Any:
+def _category(member: Member) -> Hashable:
     """Returns what identifies a member of a union, even after its contents have changed."""
-    if text[:1] in "{(":
-        return text[:1], *(name for name, kind in _entries(text).items() if not kind)
-    container = _CONTAINER.fullmatch(text)
-    return text if container is None else (container[1], len(_split(container[2], ", ")), container[3])
+    if isinstance(member, Record):
+        return member.is_ordered, member.tag
+    if isinstance(member, Named) and member.items is not None:
+        return member.name, len(member.items), json.dumps(member.constraints)
+    return member.text
 
 
 class _Comparison:
@@ -151,7 +137,7 @@ class _Comparison:
             if name not in new:
                 yield Change(f"`{where}` was removed", self._migrate)
             elif name in old:
-                yield from self._types(where, old[name], new[name], in_key=False)
+                yield from self._types(where, _parsed(old[name]), _parsed(new[name]), in_key=False)
             else:
                 needs_default = name not in self._new.parts and "Table[" not in new[name]
                 text = "…" if part else new[name]  # the text of a part's field includes the keys of its parts
@@ -171,34 +157,46 @@ class _Comparison:
             elif name not in old:
                 yield Change(f"the command `{where}` was added", f"write `@command(since={self._version})`")
             elif old[name] != new[name]:
-                old_arguments, old_result = _split(old[name], " -> ")
-                arguments, result = _split(new[name], " -> ")
-                yield from self._record(f"{where}(%s)", old_arguments, arguments, in_key=False, is_ordered=False)
-                yield from self._types(f"{where}()", old_result, result, in_key=False)
+                yield from self._signatures(where, old[name], new[name])
 
-    def _types(self, where: str, old: str, new: str, *, in_key: bool) -> Iterator[Change]:
-        if old == new:
+    def _signatures(self, where: str, old: str, new: str) -> Iterator[Change]:
+        try:
+            old_arguments, old_result = parse_signature(old)
+            arguments, result = parse_signature(new)
+        except ValueError:
+            yield self._replaced(where, old, new)
             return
-        before = {_category(one): one for one in _split(old, " | ")}
-        after = {_category(one): one for one in _split(new, " | ")}
-        added = [text for category, text in after.items() if category not in before]
-        removed = [text for category, text in before.items() if category not in after]
-        keeps_values = any(_is_value(before[category]) for category in before.keys() & after.keys())
-        if (added or removed) and not (keeps_values and all(map(_is_value, added + removed))):
-            yield Change(f"`{where}` was {self._shown(old)}, and is now {self._shown(new)}", self._migrate)
+        yield from self._record(f"{where}(%s)", old_arguments, arguments, in_key=False, is_ordered=False)
+        yield from self._types(f"{where}()", old_result, result, in_key=False)
+
+    def _replaced(self, where: str, old: str, new: str) -> Change:
+        return Change(f"`{where}` was {self._shown(old)}, and is now {self._shown(new)}", self._migrate)
+
+    def _types(self, where: str, old: TypeSyntax, new: TypeSyntax, *, in_key: bool) -> Iterator[Change]:
+        if old.text == new.text:
+            return
+        before = {_category(one): one for one in old.members}
+        after = {_category(one): one for one in new.members}
+        added = [one for category, one in after.items() if category not in before]
+        removed = [one for category, one in before.items() if category not in after]
+
+        keeps_values = any(isinstance(before[category], Value) for category in before.keys() & after.keys())
+        only_values_differ = all(isinstance(one, Value) for one in added + removed)
+        if (added or removed) and not (keeps_values and only_values_differ):
+            yield self._replaced(where, old.text, new.text)
             return
 
         for value in removed:
-            yield Change(f"`{where}`: `{value}` was removed", self._migrate)
+            yield Change(f"`{where}`: `{value.text}` was removed", self._migrate)
         for value in added:
-            yield from self._added_value(where, value, set(after.values()))
-        for category, text in after.items():
-            if before.get(category, text) != text:
-                yield from self._contents(where, before[category], text, in_key=in_key)
+            yield from self._added_value(where, value.text, {one.text for one in new.members})
+        for category, member in after.items():
+            if before.get(category, member).text != member.text:
+                yield from self._contents(where, before[category], member, in_key=in_key)
 
     def _added_value(self, where: str, value: str, union: set[str]) -> Iterator[Change]:
         for text, members in self._new.members.items():
-            if value in members and set(_split(text, " | ")) <= union:
+            if value in members and {one.text for one in _parsed(text).members if one.text} <= union:
                 if (text, value) not in self._reported:
                     self._reported.add((text, value))
                     marker = f'@Since({self._version}).members("{members[value]}")'
@@ -208,20 +206,19 @@ class _Comparison:
         advice = f"write `Annotated[Literal[…], Since({self._version}).values({value})]`"
         yield Change(f"`{where}`: `{value}` was added", advice)
 
-    def _contents(self, where: str, old: str, new: str, *, in_key: bool) -> Iterator[Change]:
-        before = _CONTAINER.fullmatch(old)
-        after = _CONTAINER.fullmatch(new)
-        if before is None or after is None:
-            name = self._new.names.get(new, where)
-            yield from self._record(f"{name}.%s", old, new, in_key=in_key, is_ordered=new.startswith("("))
-            return
-        for number, (old_item, item) in enumerate(zip(_split(before[2], ", "), _split(after[2], ", "))):
-            is_key = number == 0 and after[1] in ("set", "frozenset", "dict")
-            yield from self._types(where, old_item, item, in_key=in_key or is_key)
+    def _contents(self, where: str, old: Member, new: Member, *, in_key: bool) -> Iterator[Change]:
+        """Compares two records or two collections of the same category."""
+        if isinstance(old, Record) and isinstance(new, Record):
+            name = self._new.names.get(new.text, where)
+            yield from self._record(f"{name}.%s", old, new, in_key=in_key, is_ordered=new.is_ordered)
+        elif isinstance(old, Named) and isinstance(new, Named):
+            for number, (old_item, item) in enumerate(zip(old.items or (), new.items or ())):
+                is_key = number == 0 and new.name in ("set", "frozenset", "dict")
+                yield from self._types(where, old_item, item, in_key=in_key or is_key)
 
-    def _record(self, template: str, old: str, new: str, *, in_key: bool, is_ordered: bool) -> Iterator[Change]:
-        before = _entries(old)
-        after = _entries(new)
+    def _record(self, template: str, old: Record, new: Record, *, in_key: bool, is_ordered: bool) -> Iterator[Change]:
+        before = old.fields
+        after = new.fields
         has_lost_fields = not before.keys() <= after.keys()
         if is_ordered and not has_lost_fields and list(after)[: len(before)] != list(before):
             advice = "it is stored by position, so keep the order, and put new fields last"
@@ -236,11 +233,11 @@ class _Comparison:
                 yield from self._types(where, before[key], after[key], in_key=in_key)
             elif in_key or has_lost_fields:
                 yield Change(f"`{where}` was added", self._migrate)
-            elif new in self._new.typed_dicts:
-                annotation = f"NotRequired[Annotated[{self._shown(after[key])}, Since({self._version})]]"
+            elif new.text in self._new.typed_dicts:
+                annotation = f"NotRequired[Annotated[{self._shown(after[key].text)}, Since({self._version})]]"
                 yield Change(f"`{where}` was added", f"write `{name}: {annotation}`")
             else:
-                yield Change(f"`{where}` was added", self._since(name, after[key], " = …"))
+                yield Change(f"`{where}` was added", self._since(name, after[key].text, " = …"))
 
     def _since(self, name: str, text: str, default: str) -> str:
         return f"write `{name}: Annotated[{self._shown(text)}, Since({self._version})]{default}`"
