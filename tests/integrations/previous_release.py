@@ -46,6 +46,11 @@ OPTIONS = [
     "--ignore=tests/system/examples/test_benches.py",
 ]
 
+#: Private imports of the release's test helpers, and their current form. Pages and examples stay as they are.
+MOVED_IMPORTS = {
+    "_replicated.machine import Machine": "_replicated.machine.machine import Machine",
+}
+
 
 def extract(commit: str, tree: Path) -> None:
     excluded = [f":(exclude){path}" for path in LIBRARY_SOURCES]
@@ -54,6 +59,14 @@ def extract(commit: str, tree: Path) -> None:
 
     # The Dockerfile of a guide installs the wheel from here.
     (tree / "dist").symlink_to(ROOT / "dist")
+
+
+def update_private_imports(tree: Path) -> None:
+    for file in (tree / "tests").rglob("*.py"):
+        source = file.read_text(encoding="utf-8")
+        for old, new in MOVED_IMPORTS.items():
+            source = source.replace(f"from raftify_ffi.{old}", f"from raftify_ffi.{new}")
+        file.write_text(source, encoding="utf-8")
 
 
 def check_imported_package(tree: Path) -> None:
@@ -76,6 +89,7 @@ def main(commit: str, *options: str) -> int:
     with tempfile.TemporaryDirectory(prefix=f"raftify-{commit}-") as directory:
         tree = Path(directory)
         extract(commit, tree)
+        update_private_imports(tree)
         check_imported_package(tree)
 
         tests = [f"tests/{test}" for test in TESTS]
