@@ -33,7 +33,7 @@ from raftify_ffi import (
 )
 from raftify_ffi._model.call_format import split_expected
 from raftify_ffi._node.changed_code import CodeWatch
-from raftify_ffi._replicated.machine import activation
+from raftify_ffi._replicated.machine import next_state
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._recording import recorded
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
@@ -228,7 +228,7 @@ async def test_rows_whose_defaults_are_not_recorded_yet_do_not_change_silently(l
     old, new = (load(PROGRAM, SECOND, table, {"#field": f"tip: Annotated[int, Since(2)] = {tip}"}) for tip in (0, 5))
     await sell(node, load(PROGRAM, table))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(activation, "row_defaults", lambda *_: {})  # as in release 0.5.0
+        patch.setattr(next_state, "row_defaults", lambda *_: {})  # as in release 0.5.0
         async with node(old) as raft:
             await raft.set_version(2)
 

@@ -6,6 +6,7 @@ from msgspec import msgpack
 from raftify_ffi import Refused, Timed, command
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.definition.description import description_of_part
+from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.rows import head_of
@@ -36,7 +37,7 @@ class Replica:
 
 
 def test_the_version_hash_of_the_kit_is_that_of_release_5ebaf16():
-    assert interface_of(SharedState).digest.hex() == "f28c5496b9b565714ca022188e120a7b"
+    assert hash_of(interface_of(SharedState)).hex() == "f28c5496b9b565714ca022188e120a7b"
 
 
 async def test_format_1_behaves_and_is_stored_as_before():
