@@ -34,7 +34,7 @@ from .._model.reentrancy import as_store
 from .._model.status import ShareStatus
 from .._model.store_interface import Host, Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
-from .._replicated.machine import Machine
+from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
 from .changed_code import CodeWatch
 from .readiness import watch_readiness
@@ -153,7 +153,7 @@ class StoreHost:
             scheduler.read_on(QueryThreads(hung_program_of(self._config), scheduler.postpone, node.log))
         if self.machine is not None:
             self.machine.repair_index = native.repair_index
-            self.machine.activated_hash = partial(_activated_hash, native)
+            self.machine.activation.activated_hash = partial(_activated_hash, native)
         self._queries = Queries(native, self.store.query, applier, node.log)
         return applier
 

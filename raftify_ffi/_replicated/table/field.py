@@ -13,9 +13,10 @@ from ..._capacity.ledger import Account
 from ..codec.added_values import find_value
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import kind_at, look
+from ..codec.table_types import TableBacked
 from ..codec.values import Codec, answering
 from ..context import RUNNING
-from .byte_table import ByteTable, TableBacked
+from .byte_table import ByteTable
 from .keys import key_codec
 from .table_dict import TableDict
 
@@ -56,7 +57,7 @@ class TableType:
         return _table_type, (self.where, self._annotation, self._recorded)
 
     def with_row_defaults(self, recorded: list[Default]) -> TableType:
-        """Returns the type of a table whose older rows have these defaults (`versions/row_defaults.py`)."""
+        """Returns the type of a table whose older rows have these defaults (`machine/row_defaults.py`)."""
         own = {one.place: one.data for one in self.row_defaults}
         if all(own.get(one.place) == one.data for one in recorded):
             return self

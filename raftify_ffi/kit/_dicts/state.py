@@ -26,21 +26,24 @@ from ..._capacity.eviction import Evictable
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.context import Moment
-from ..._replicated.costs import collect_result, costs, reserve_result
+from ..._replicated.api.classes import Moment, wrong_call
+from ..._replicated.api.parts import (
+    Added,
+    Derived,
+    added_in,
+    changed_in,
+    collect_result,
+    costs,
+    internal_in,
+    reserve_result,
+)
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     CHECKPOINT_FORMAT,
     INLINE_TTL_FORMAT,
     PARTIAL_WRITE_FORMAT,
     RESTORED_FIELDS_FORMAT,
-    Added,
-    Derived,
-    added_in,
-    changed_in,
-    internal_in,
 )
-from ..._replicated.signature import wrong_call
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair

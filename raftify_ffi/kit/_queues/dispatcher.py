@@ -12,8 +12,8 @@ from __future__ import annotations
 from typing import Annotated, ClassVar, Final
 
 from ... import query
-from ..._replicated.costs import reserve_result
-from ..._replicated.formats import JOB_TABLE_FORMAT, Added
+from ..._replicated.api.parts import Added, reserve_result
+from ..._replicated.formats import JOB_TABLE_FORMAT
 from .._common.wait_queue import head_moved, head_of
 from .deadlines import DUE, Deadline
 from .job_store import JOBS_PER_ALARM, JobStore, job_alarm

@@ -17,7 +17,7 @@ from processes import run_command
 
 import raftify_ffi
 from raftify_ffi import Replicated, command, kit
-from raftify_ffi._replicated.replicated import interface_of, layout_of, signature_of
+from raftify_ffi._replicated.definition.replicated import interface_of, layout_of, signature_of
 from raftify_ffi.cli import _app
 
 #: What a client never needs, by module or package.
@@ -30,6 +30,7 @@ NODE_MODULES = {
     "raftify_ffi._node",
     "raftify_ffi._replicated.digest",
     "raftify_ffi._replicated.machine",
+    "raftify_ffi._replicated.releases",
     "raftify_ffi._replicated.size",
     "raftify_ffi._replicated.snapshot",
     "raftify_ffi.compat",
