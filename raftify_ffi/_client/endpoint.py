@@ -14,7 +14,7 @@ from .._model.members import MemberChanges
 from .._model.status import SnapshotInfo
 from .._model.store import Buffer
 from .._model.watch import Watch
-from .._replicated.methods import Method, P, R
+from .._replicated.api.classes import Method, P, R
 
 
 class Endpoint(Cluster, Protocol):
