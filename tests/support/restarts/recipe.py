@@ -72,7 +72,7 @@ class Join:
     ready: str = ""
     #: The files that are edited first.
     files: Mapping[str, str] = field(default_factory=dict)
-    #: The operator's command, unless the program joins by itself.
+    #: The operator's command, unless the program calls `join`.
     admit: str | None = None
     #: The id of a node that is lost first.
     replaces: int | None = None
@@ -96,7 +96,7 @@ class Recipe:
 
 @dataclass(frozen=True)
 class Script:
-    """A program with a cluster of one node, which exits by itself."""
+    """A program with a cluster of one node, which exits when its work is done."""
 
     files: Mapping[str, str]
     command: str
