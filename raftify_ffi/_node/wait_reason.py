@@ -48,7 +48,7 @@ def awaited(status: Status, nodes: Mapping[int, str]) -> str:
 
 
 def _advice_for_missing(voters: Mapping[int, PeerStatus]) -> str:
-    """Tells the voters that are stopped from those that may be running."""
+    """Advises starting the stopped voters, and names the connection errors of the others."""
     stopped = []
     failures = []
     for node_id, peer in voters.items():
