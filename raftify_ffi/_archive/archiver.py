@@ -199,8 +199,8 @@ class Archiver:
 
     async def _keep_members(self) -> None:
         while True:
-            await self._log.learn_members()
-            await asyncio.sleep(self._idle_interval)
+            has_learned = await self._log.learn_members()
+            await asyncio.sleep(self._idle_interval if has_learned else self._read_interval)
 
     # ---- bases and retention -----------------------------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ from .._client.client_caller import ClientCaller
 from .._errors import HistoryLost, InvalidArgument, RaftError
 from .._ffi.chunks import Chunk, read_chunks
 from .._ffi.client import NativeClient
+from .._model.status import Role
 from .._model.tls import TlsConfig
 
 
@@ -84,12 +85,15 @@ class ClusterLog:
         finally:
             await _close(client)
 
-    async def learn_members(self) -> None:
+    async def learn_members(self) -> bool:
+        """Returns whether a member has replied."""
         with suppress(RaftError):  # reading the log reports it
             async with self.temporary_client() as client:
                 status = await client.status()
             members = sorted([status.addr, *(peer.addr for peer in status.peers.values())])
             self.addrs = list(dict.fromkeys([*self._given, *filter(None, members)]))
+            return status.role is not Role.WAITING
+        return False
 
 
 async def _close(client: RaftServiceClient) -> None:

@@ -21,6 +21,7 @@ from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.follower import now_us
 from raftify_ffi._ffi.offline import rebuild
+from raftify_ffi._util.cancel_scope import cancel_all
 
 
 async def test_changed_code_gets_a_base(raft_cluster, destination, catalog):
@@ -72,6 +73,51 @@ async def test_a_rolling_restart_leaves_no_gap_while_the_archiver_is_stopped(raf
         await archived(archiver, cluster.leader.raft)
     assert reasons(catalog) == ["start"]
     assert commands_in(catalog) == missed * 3
+
+
+@pytest.mark.deep
+async def test_a_restarted_node_remembers_the_latest_position_of_the_archiver(raft_cluster, destination, catalog):
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    (node,) = cluster.nodes
+
+    async def write_megabytes(count):
+        for command_data in [b"key=" + b"x" * 1_000_000] * count + [b"key=x"]:
+            await cluster.propose(command_data)
+
+    async def archive_once():
+        async with archiving(cluster.addrs.values(), destination) as archiver:
+            await archived(archiver, node.raft)
+
+    for megabytes in (0, 55):
+        await write_megabytes(megabytes)
+        await archive_once()
+    await node.restart()
+
+    await write_megabytes(20)
+    await node.raft.snapshot()  # compaction passes the first position
+    for _ in range(11):
+        await node.raft.propose_many([b"key=x"] * 1000)
+    await node.raft.snapshot()
+
+    await archive_once()
+    assert reasons(catalog) == ["start"]
+
+
+@pytest.mark.deep
+@pytest.mark.default_client_timeout
+async def test_an_archiver_that_starts_before_the_nodes_learns_the_members(raft_cluster, destination):
+    cluster = await raft_cluster(KeyValue, nodes=3)
+    first = cluster.nodes[0]
+    await first.stop()
+
+    archiver = Archiver([cluster.addrs[1]], destination, idle_interval=10 * TIMEOUT)
+    learning = asyncio.ensure_future(archiver._keep_members())
+    for _ in range(2):  # these outlast the task's first attempt
+        assert not await archiver._log.learn_members()
+    await first.start()
+
+    await until(lambda: len(archiver._log.addrs) >= 3)
+    await cancel_all([learning])
 
 
 async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(

@@ -29,8 +29,7 @@ pub struct Identity {
     pub incarnation: Option<Uid>,
     /// The starts of this directory, which show whether it is an older copy (S21, older copies).
     pub past: Past,
-    /// An index that an archiver of the cluster has read, or 0. It is updated only when compaction passes it (S43,
-    /// cheaper catch-up).
+    /// An index that an archiver of the cluster has read, or 0. It may lag a little (S43, cheaper catch-up).
     pub archive_position: u64,
 }
 
