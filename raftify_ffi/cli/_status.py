@@ -371,7 +371,24 @@ class View:
 
     def hints(self) -> list[str]:
         """Returns what to do without a majority, while it is too early to tell whether it is lost."""
-        return [_RECOVER_HINT] if self._lacks_majority() and not self.advice() else []
+        newest = self.newest()
+        if newest is not None and newest["role"] == "waiting":
+            return self._network_hints()
+        if not self._lacks_majority():
+            return []
+        return self._network_hints() + ([] if self.advice() else [_RECOVER_HINT])
+
+    def _network_hints(self) -> list[str]:
+        """Returns why nodes cannot connect to members that this command has not reached either."""
+        answering = {status["node_id"] for status in self.statuses}
+        failures = {
+            key: f"node {status['node_id']} cannot connect to node {key} ({peer['connection_error']}), "
+            "so check its address and the network first"
+            for status in self.statuses
+            for key, peer in (status.get("peers") or {}).items()
+            if peer.get("connection_error") and int(key) not in answering
+        }
+        return list(failures.values())
 
     def advice(self) -> list[Advice]:
         """Returns advice about voters that have long been unreachable, or that the others reject. One more failure

@@ -66,3 +66,7 @@ async def test_a_name_that_does_not_resolve_is_not_reported_as_a_stopped_node(tm
         words = "status", f"{own},{running}", "-o", "table"
         status = await asyncio.to_thread(raftify_cli, tmp_path, *words)
         assert "node 2 is running, but node 1 cannot connect to it" in status.stdout
+
+        # Given one address, the command cannot resolve the name either.
+        status = await asyncio.to_thread(raftify_cli, tmp_path, "status", own, "-o", "table")
+        assert "node 1 cannot connect to node 2" in status.stdout
