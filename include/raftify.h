@@ -2853,6 +2853,37 @@ raftify_status raftify_extract_state(const char *backup,
                                      struct raftify_error **error);
 
 /**
+ * Copies a snapshot's state, and the commands that a node would apply after it, from a data directory to
+ * two files. Duplicate and rejected commands are omitted, and each fragment counts as a command. Entries
+ * that are not known to be committed are included. This function only reads the directory and takes no
+ * lock, so you can call it while the node is running.
+ *
+ * The JSON has {"snapshot_index" (0 if the log is replayed from its beginning), "commands" (their number),
+ * "version" (of the state machine, before the first entry), "activations": [{"index", "number", "hash" in
+ * hexadecimal}], "formats": [{"index", "number"}]}. A version or library format is active after its "index".
+ *
+ * path: a data directory, or a log_dir that contains exactly one; UTF-8, borrowed for the call.
+ * from_newest: if 0, the replay begins as early as the log allows; otherwise at the newest snapshot.
+ * state_fd, commands_fd: two regular files that are open for writing; borrowed for the call. Their contents
+ *   are replaced, and are unspecified after a failure. The first receives the state machine's own snapshot
+ *   bytes. The second receives each command's index, term, time_us and length, as little-endian 64-bit
+ *   numbers, followed by its bytes.
+ * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
+ * out_len: optional; receives its length without the NUL.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT (also if the node compacts its log faster
+ *   than it can be read), WRONG_DIRECTORY, CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. Since: 0.7.0.
+ */
+raftify_status raftify_extract_replay(const char *path,
+                                      size_t len,
+                                      uint32_t from_newest,
+                                      int32_t state_fd,
+                                      int32_t commands_fd,
+                                      char **out,
+                                      size_t *out_len,
+                                      struct raftify_error **error);
+
+/**
  * Creates the data directories `<into>/node-<id>` for the members of a new cluster. Each gets the state,
  * sessions and versions from a backup, or the full contents of a stopped node's directory. Every entry
  * in that directory is treated as committed from then on. `from` is not modified.

@@ -1,11 +1,15 @@
 //! Checks the integrity of data directories and backups, and builds new clusters from them.
 
 use std::ffi::c_char;
+use std::fs::File;
+use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 
 use raftify_engine::log::chunk::Chunk;
-use raftify_engine::offline::{check, extract_state, rebuild, restore_log, Cancel, RebuildOptions, Target};
+use raftify_engine::offline::{
+    check, extract_replay, extract_state, rebuild, restore_log, Cancel, RebuildOptions, ReplayFrom, Target,
+};
 use raftify_engine::Result;
 use serde_json::Value;
 
@@ -67,6 +71,60 @@ pub unsafe extern "C" fn raftify_extract_state(
     };
     // SAFETY: `error` is NULL or writable (preface of the header).
     unsafe { finish(catch(work), error) }
+}
+
+/// Copies a snapshot's state, and the commands that a node would apply after it, from a data directory to
+/// two files. Duplicate and rejected commands are omitted, and each fragment counts as a command. Entries
+/// that are not known to be committed are included. This function only reads the directory and takes no
+/// lock, so you can call it while the node is running.
+///
+/// The JSON has {"snapshot_index" (0 if the log is replayed from its beginning), "commands" (their number),
+/// "version" (of the state machine, before the first entry), "activations": [{"index", "number", "hash" in
+/// hexadecimal}], "formats": [{"index", "number"}]}. A version or library format is active after its "index".
+///
+/// path: a data directory, or a log_dir that contains exactly one; UTF-8, borrowed for the call.
+/// from_newest: if 0, the replay begins as early as the log allows; otherwise at the newest snapshot.
+/// state_fd, commands_fd: two regular files that are open for writing; borrowed for the call. Their contents
+///   are replaced, and are unspecified after a failure. The first receives the state machine's own snapshot
+///   bytes. The second receives each command's index, term, time_us and length, as little-endian 64-bit
+///   numbers, followed by its bytes.
+/// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
+/// out_len: optional; receives its length without the NUL.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT (also if the node compacts its log faster
+///   than it can be read), WRONG_DIRECTORY, CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. Since: 0.7.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_extract_replay(
+    path: *const c_char,
+    len: usize,
+    from_newest: u32,
+    state_fd: i32,
+    commands_fd: i32,
+    out: *mut *mut c_char,
+    out_len: *mut usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    let work = || {
+        // SAFETY: NULL or `len` bytes (preface of the header).
+        let path = unsafe { text(path, len, "path") }?;
+        // SAFETY: the caller lends both descriptors for the call.
+        let (state, commands) = unsafe { (duplicate(state_fd, "state_fd")?, duplicate(commands_fd, "commands_fd")?) };
+        let from = if from_newest == 0 { ReplayFrom::Earliest } else { ReplayFrom::NewestSnapshot };
+        extract_replay(Path::new(path), from, &state, &commands)
+    };
+    // SAFETY: NULL or writable (preface of the header).
+    unsafe { finish(catch(|| hand_out_json(out, out_len, work)), error) }
+}
+
+/// Duplicates a caller's descriptor, which must be negative or stay open during this call.
+unsafe fn duplicate(descriptor: i32, name: &str) -> Result<File> {
+    if descriptor < 0 {
+        return Err(invalid(format!("{name} is negative; pass the descriptor of an open file")));
+    }
+    // SAFETY: it is not -1, and the caller keeps it open.
+    let borrowed = unsafe { BorrowedFd::borrow_raw(descriptor) };
+    let owned = borrowed.try_clone_to_owned().map_err(|e| invalid(format!("{name} cannot be duplicated: {e}")))?;
+    Ok(owned.into())
 }
 
 /// Creates the data directories `<into>/node-<id>` for the members of a new cluster. Each gets the state,

@@ -43,6 +43,16 @@ def extract_state(backup: str | os.PathLike[str], into: str | os.PathLike[str]) 
     call(lib.raftify_extract_state, *_sized(os.fsencode(backup)), *_sized(os.fsencode(into)))
 
 
+def extract_replay(
+    directory: str | os.PathLike[str], state_fd: int, commands_fd: int, *, from_newest: bool
+) -> dict[str, Any]:
+    """Copies a snapshot's state and the commands that take effect after it to two open files, and
+    returns a report. See `raftify_extract_replay` in the C header.
+    """
+    path = _sized(os.fsencode(directory))
+    return call_for_json(lib.raftify_extract_replay, *path, from_newest, state_fd, commands_fd)
+
+
 def rebuild(
     source: str | os.PathLike[str],
     into: str | os.PathLike[str],

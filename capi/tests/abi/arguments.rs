@@ -117,6 +117,8 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_check(null(), 1, &mut text, &mut size, e);
         raftify_extract_state(null(), 1, a, 1, e);
         raftify_extract_state(a, 1, null(), 1, e);
+        raftify_extract_replay(null(), 1, 0, -1, -1, &mut text, &mut size, e);
+        raftify_extract_replay(a, 1, 0, -1, -1, &mut text, &mut size, e);
         raftify_rebuild(a, 1, a, 1, null(), 1, 0, a, 0, 0, &mut text, &mut size, e);
         raftify_rebuild(null(), 1, a, 1, null(), 0, 0, a, 0, 0, &mut text, &mut size, e);
         raftify_rebuild(a, 1, a, 1, null(), 0, 0, a, 0, 0, null_mut(), &mut size, e);

@@ -66,6 +66,7 @@ pub use crate::actions::{Actions, Fetch, Outbound, PeerMessage, SnapshotSend};
 pub use crate::apply::session_notes::SessionNotes;
 pub use crate::apply::sessions::open_sessions;
 pub use crate::clock::Micros;
+pub use crate::core::replay::Replay;
 pub use crate::core::settings::after_setting;
 pub use crate::core::start::{new_log, CoreOptions};
 pub use crate::core::status::Positions;

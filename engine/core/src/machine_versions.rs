@@ -52,14 +52,13 @@ pub(crate) struct Program {
     machine_refused: bool,
 }
 
-/// The version number that this entry activates, or bootstraps a cluster with.
-fn named_by(entry: &Entry) -> Option<u32> {
-    let version = match Context::of(entry)?.kind {
+/// The version that this entry activates, or bootstraps a cluster with.
+pub(crate) fn version_named_by(entry: &Entry) -> Option<MachineVersion> {
+    match Context::of(entry)?.kind {
         EntryKind::SetVersion => MachineVersion::decode(entry.data.as_ref()).ok(),
         EntryKind::Founding => Founding::decode(entry.data.as_ref()).ok()?.version,
         _ => None,
-    };
-    version.map(|version| version.number)
+    }
 }
 
 pub(crate) fn refused(text: String) -> Error {
@@ -196,7 +195,7 @@ pub(crate) fn voters_without_version(local: &Local, peers: &PeerTable) -> Vec<No
 impl Program {
     /// Starts with the versions that appear in these log entries.
     pub fn new(entries: &[Entry]) -> Self {
-        let ahead = entries.iter().filter_map(|entry| Some((entry.index, named_by(entry)?))).collect();
+        let ahead = entries.iter().filter_map(|entry| Some((entry.index, version_named_by(entry)?.number))).collect();
         Program { ahead, ..Program::default() }
     }
 
@@ -263,7 +262,7 @@ impl Program {
     /// announce no versions (S22, versions): an older release would skip the entry and continue in the
     /// previous version.
     pub(crate) fn note_named_version(&mut self, local: &Local, peers: &PeerTable, out: &mut Actions, entry: &Entry) {
-        if let Some(number) = named_by(entry) {
+        if let Some(MachineVersion { number, .. }) = version_named_by(entry) {
             let applied = local.core_applied;
             self.ahead.retain(|(index, _)| *index > applied);
             self.ahead.push((entry.index, number));

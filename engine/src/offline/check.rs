@@ -248,14 +248,19 @@ pub fn extract_state(backup: &Path, into: &Path) -> Result<()> {
     let mut file =
         private::file().write(true).create_new(true).open(into).map_err(|e| Error::io(into, "create the file", &e))?;
     let mut copy = || {
-        let (mut piece, mut offset) = (vec![0; PIECE_BYTES], 0u64);
-        loop {
-            let count = state.read_state_at(offset, &mut piece)?;
-            let Some(bytes) = piece.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
-            file.write_all(bytes).map_err(|e| Error::io(into, "write the file", &e))?;
-            offset = offset.saturating_add(count as u64);
-        }
+        for_each_piece(&mut state, |piece| file.write_all(piece).map_err(|e| Error::io(into, "write the file", &e)))?;
         file.sync_all().map_err(|e| Error::io(into, "sync the file", &e))
     };
     copy().inspect_err(|_| drop(std::fs::remove_file(into)))
+}
+
+/// Reads the whole state, and passes it to `write` in pieces.
+pub(super) fn for_each_piece(state: &mut SnapshotReader, mut write: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    let (mut piece, mut offset) = (vec![0; PIECE_BYTES], 0u64);
+    loop {
+        let count = state.read_state_at(offset, &mut piece)?;
+        let Some(bytes) = piece.get(..count).filter(|bytes| !bytes.is_empty()) else { return Ok(()) };
+        write(bytes)?;
+        offset = offset.saturating_add(count as u64);
+    }
 }

@@ -1,5 +1,5 @@
-//! Offline operations on directories and backups: verifying them, and building the directories of a new cluster
-//! from them.
+//! Offline operations on directories and backups: verifying them, extracting their contents, and building the
+//! directories of a new cluster from them.
 //!
 //! Invariants:
 //!
@@ -12,6 +12,7 @@ mod check;
 mod continuity;
 mod numbering;
 mod rebuild;
+mod replay;
 mod source;
 mod token;
 
@@ -20,3 +21,4 @@ pub use cancel::Cancel;
 pub use check::check;
 pub use check::extract_state;
 pub use rebuild::{rebuild, restore_log, RebuildOptions};
+pub use replay::{extract_replay, ReplayFrom};

@@ -4,6 +4,7 @@
 
 use prost::Message as _;
 
+use super::settings::after_founding;
 use super::Core;
 use crate::compatibility::{entry_too_new, format_too_new};
 use crate::known_bugs::{self, Bug};
@@ -11,12 +12,11 @@ use crate::library_format::format_of;
 use crate::membership::change::{self, reserve_id_in};
 use crate::requests::pending::RequestState;
 use crate::requests::tickets::ticket;
-use crate::types::cluster::{ClusterState, Member, Uid};
+use crate::types::cluster::{ClusterState, Member};
 use crate::types::entry::Entry;
-use crate::types::entry_context::{conf_change_of, is_conf_change, is_too_new, Context, Founding};
+use crate::types::entry_context::{conf_change_of, is_conf_change, is_too_new, Context};
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Committed, Error, ErrorCode};
-use crate::types::machine_version::MachineVersion;
 use crate::types::request::Reply;
 
 impl Core {
@@ -150,26 +150,8 @@ impl Core {
     }
 
     fn apply_founding(&mut self, entry: &Entry) {
-        let Ok(founding) = Founding::decode(entry.data.as_ref()) else { return };
-        let Some(incarnation) = Uid::from_bytes(&founding.incarnation) else { return };
-        if !self.local.cluster.incarnation.is_empty() {
-            return;
-        }
-        let mut cluster = (*self.local.cluster).clone();
-        cluster.incarnation = founding.incarnation;
-        cluster.founding_digest = founding.digest;
-        cluster.cluster_id = founding.cluster_id;
-        if let Some(version) = founding.version {
-            cluster.set_machine_version(MachineVersion { since: 0, ..version });
-        }
-        if founding.verify_results {
-            cluster.verify_results_after = entry.index;
-        }
-        for heard in founding.heard {
-            if let Some(member) = cluster.member_mut(heard.id) {
-                member.directory = heard.directory;
-            }
-        }
+        let Some(cluster) = after_founding(&self.local.cluster, entry) else { return };
+        let Some(incarnation) = cluster.incarnation() else { return };
         self.set_cluster(entry.index, cluster);
         self.adopt(incarnation);
     }

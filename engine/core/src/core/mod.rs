@@ -15,6 +15,7 @@ mod ready;
 mod receive;
 #[cfg(test)]
 mod receive_tests;
+pub(crate) mod replay;
 mod reports;
 mod requests;
 pub(crate) mod settings;

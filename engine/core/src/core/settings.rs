@@ -1,16 +1,17 @@
-//! The effect of the entries that set the version, the library format or the quota. A rebuilt cluster keeps these
-//! entries, and computes their effect without a core (S23, rebuilt clusters).
+//! The effect of the entries that bootstrap a cluster, or set its version, library format or quota. Replays and
+//! rebuilt clusters compute it without a core (S23, rebuilt clusters).
 
 use prost::Message as _;
 
 use crate::library_format::format_of;
 use crate::switch::SwitchEntry;
-use crate::types::cluster::ClusterState;
+use crate::types::cluster::{ClusterState, Uid};
 use crate::types::entry::Entry;
+use crate::types::entry_context::Founding;
 use crate::types::entry_kind::{number_of, EntryKind};
 use crate::types::machine_version::MachineVersion;
 
-/// Returns the cluster state after such an entry. Returns `None` for other kinds, and if an earlier entry has made this
+/// Returns the cluster state after a setting. Returns `None` for other kinds, and if an earlier entry has made this
 /// one obsolete.
 pub fn after_setting(cluster: &ClusterState, kind: EntryKind, entry: &Entry) -> Option<ClusterState> {
     match kind {
@@ -22,6 +23,31 @@ pub fn after_setting(cluster: &ClusterState, kind: EntryKind, entry: &Entry) -> 
         }
         _ => None,
     }
+}
+
+/// Returns the cluster state after a bootstrap entry, or `None` unless it is the first valid one.
+pub(super) fn after_founding(cluster: &ClusterState, entry: &Entry) -> Option<ClusterState> {
+    let founding = Founding::decode(entry.data.as_ref()).ok()?;
+    if Uid::from_bytes(&founding.incarnation).is_none() || !cluster.incarnation.is_empty() {
+        return None;
+    }
+
+    let mut cluster = cluster.clone();
+    cluster.incarnation = founding.incarnation;
+    cluster.founding_digest = founding.digest;
+    cluster.cluster_id = founding.cluster_id;
+    if let Some(version) = founding.version {
+        cluster.set_machine_version(MachineVersion { since: 0, ..version });
+    }
+    if founding.verify_results {
+        cluster.verify_results_after = entry.index;
+    }
+    for heard in founding.heard {
+        if let Some(member) = cluster.member_mut(heard.id) {
+            member.directory = heard.directory;
+        }
+    }
+    Some(cluster)
 }
 
 fn after_version(cluster: &ClusterState, entry: &Entry) -> Option<ClusterState> {

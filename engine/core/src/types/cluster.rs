@@ -371,6 +371,11 @@ impl ClusterState {
         active_at(&self.formats, index)
     }
 
+    /// The changes of the library format, oldest first.
+    pub(crate) fn formats(&self) -> &[MachineVersion] {
+        &self.formats
+    }
+
     /// Activates a library format for the commands after `format.since`.
     pub fn set_format(&mut self, format: MachineVersion) {
         self.formats.push(format);
