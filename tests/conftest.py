@@ -21,8 +21,21 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "support"))
-pytest.register_assert_rewrite("helpers", "recorded_checks_0_2_0", "recorded_checks_0_3_0")
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+# The simulators and the state machines that child processes share keep their plain assertions.
+pytest.register_assert_rewrite(
+    "support.archive",
+    "support.client",
+    "support.kit",
+    "support.node",
+    "support.replicated",
+    "support.sql",
+    "support.faults.calls",
+    "support.compat.archive_answers",
+    "support.compat.raftify_py_stores",
+    "support.compat.recorded_checks_0_2_0",
+    "support.compat.recorded_checks_0_3_0",
+)
 
 # A shell starts its background jobs without Ctrl-C. The programs that tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -56,8 +69,9 @@ def hangs_after(test: pytest.Item) -> float:
 def pytest_configure(config: pytest.Config) -> None:
     if not config.pluginmanager.has_plugin("raftify"):  # the entry point of an installed package names it
         config.pluginmanager.register(importlib.import_module("_raftify_pytest"), "raftify")
-    for plugin in ("harness.plugin", "skips", "deadlines", "full_disks", "leader_failures", "seeds", "tiers"):
-        config.pluginmanager.import_plugin(plugin)
+    config.pluginmanager.import_plugin("support.harness.plugin")
+    for plugin in ("skips", "deadlines", "full_disks", "leader_failures", "seeds", "tiers"):
+        config.pluginmanager.import_plugin(f"support.plugins.{plugin}")
     # This is the real stderr, even if pytest captures it later.
     config.stash[_stderr] = os.dup(2)
 
@@ -178,7 +192,7 @@ def _own_import_path() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def _raft_cluster_uses_the_harness(request: pytest.FixtureRequest) -> Iterator[None]:
     """The tests of `raftify_ffi.testing` keep the public `Cluster`, and get only the profile."""
-    from harness import LoopCluster, quick_config
+    from support.harness import LoopCluster, quick_config
 
     with pytest.MonkeyPatch.context() as patches:
         patches.setattr("raftify_ffi.testing._cluster.quick_config", quick_config)
@@ -190,7 +204,7 @@ def _raft_cluster_uses_the_harness(request: pytest.FixtureRequest) -> Iterator[N
 @pytest.fixture(scope="session")
 def kit_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
     """A node of `raftify_cli serve` that a worker's tests share. Never stop it, and use names that no other test has."""
-    from harness import ProcessCluster, serve
+    from support.harness import ProcessCluster, serve
 
     with ProcessCluster(tmp_path_factory.mktemp("kit"), serve(), 1) as nodes:
         yield nodes
@@ -205,7 +219,7 @@ def kit_url(kit_node: Any) -> str:
 @pytest.fixture(scope="session")
 def sql_addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a node of `raftify_cli serve --sql` that a worker's tests share. Empty it with `drop_all`."""
-    from harness import ProcessCluster, serve
+    from support.harness import ProcessCluster, serve
 
     with ProcessCluster(tmp_path_factory.mktemp("sql"), serve("--sql"), 1) as cluster:
         yield cluster[1].addr

@@ -1,12 +1,12 @@
 """A replicated class on three processes: its clients, the CLI, and failures."""
 
 import pytest
-from accounts import Accounts
-from cli_runner import answer, raftify_cli
-from harness import ProcessCluster, script
-from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient, Refused
+from support.harness import ProcessCluster, script
+from support.polling import TIMEOUT
+from support.running.cli_runner import answer, raftify_cli
+from support.state_machines.accounts import Accounts
 
 
 def assert_balances(cluster, expected):

@@ -3,13 +3,13 @@
 import sys
 
 import pytest
-from child_environment import PACKAGE
-from cli_runner import answer, raftify_cli
-from harness import free_addrs
-from locations import ROOT
-from processes import CLI, Process, run_command
 
 import raftify_ffi
+from support.harness import free_addrs
+from support.locations import ROOT
+from support.running.child_environment import PACKAGE
+from support.running.cli_runner import answer, raftify_cli
+from support.running.processes import CLI, Process, run_command
 
 pytestmark = pytest.mark.smoke
 

@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from child_environment import environment
-from harness import wait_settled_at
-from locations import DATA, PROGRAMS
-from polling import TIMEOUT
-from processes import Process, free_ports
 
 from raftify_ffi import RaftServiceClient
+from support.harness import wait_settled_at
+from support.locations import DATA, PROGRAMS
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.processes import Process, free_ports
 
 README = DATA / "seed_readme.md"
 BLOCKS = re.findall(r"^```py\n(.*?)^```", README.read_text(), re.DOTALL | re.MULTILINE)

@@ -3,13 +3,13 @@
 from contextlib import closing
 
 import pytest
-from cli_runner import answer, raftify_cli
-from harness import free_addrs
-from polling import TIMEOUT
-from recorded_checks_0_3_0 import check_running_kit
-from released import restore, serving, unpacked
 
 from raftify_ffi import dbapi, kit
+from support.compat.recorded_checks_0_3_0 import check_running_kit
+from support.compat.released import restore, serving, unpacked
+from support.harness import free_addrs
+from support.polling import TIMEOUT
+from support.running.cli_runner import answer, raftify_cli
 
 
 @pytest.fixture

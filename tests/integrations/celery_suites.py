@@ -20,11 +20,12 @@ import tempfile
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent / "support"))
+sys.path.insert(0, str(HERE.parent))
 
-from harness import ProcessCluster, serve  # noqa: E402
-from processes import Process, free_ports  # noqa: E402
 from sdists import sources  # noqa: E402
+
+from support.harness import ProcessCluster, serve  # noqa: E402
+from support.running.processes import Process, free_ports  # noqa: E402
 
 #: The other files test other brokers and backends, or use none.
 CELERY_FILES = ("beat", "canvas", "group_chains", "inspect", "security", "tasks")

@@ -16,10 +16,11 @@ import tempfile
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent / "support"))
+sys.path.insert(0, str(HERE.parent))
 
-from harness import ProcessCluster, serve  # noqa: E402
 from sdists import sources  # noqa: E402
+
+from support.harness import ProcessCluster, serve  # noqa: E402
 
 SUITES = [
     "test/dialect/test_suite.py",

@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import ProcessCluster, ProcessNode, serve
-from leader_failures import Failure
-from polling import TIMEOUT
-from processes import Process, run_command
+
+from support.harness import ProcessCluster, ProcessNode, serve
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT
+from support.running.processes import Process, run_command
 
 HERE = Path(__file__).resolve().parent
 APPLICATIONS = ["apscheduler", "optuna", "fastapi"]

@@ -5,9 +5,9 @@ import runpy
 from pathlib import Path
 
 import pytest
-from locations import ROOT
 
 from raftify_ffi import BlockingClient, BlockingRaft, Raft, RaftServiceClient, kit
+from support.locations import ROOT
 
 GENERATOR = runpy.run_path(str(ROOT / "tools" / "generate_blocking.py"))
 stale_files = GENERATOR["stale_files"]

@@ -3,7 +3,8 @@
 import re
 
 import pytest
-from rust_source import end_of_item, module_imports, module_path, rust_files
+
+from support.rust_source import end_of_item, module_imports, module_path, rust_files
 
 #: From the bottom up. Modules in one row must not import each other, and there are no exceptions.
 LAYERS = [

@@ -5,12 +5,11 @@ import inspect
 import json
 import re
 
-from locations import ROOT
-
 import raftify_ffi
 from raftify_ffi import Config, RaftError, _errors
 from raftify_ffi._model import config, events, raft_config
 from raftify_ffi.compat._config import _OPTION_DEFAULTS
+from support.locations import ROOT
 
 ENGINE_SETTINGS = "engine/core/src/types/config.rs"
 ENGINE_ERRORS = "engine/core/src/types/error.rs"

@@ -4,7 +4,8 @@ import os
 import subprocess
 
 import pytest
-from locations import ROOT
+
+from support.locations import ROOT
 
 
 @pytest.mark.parametrize(

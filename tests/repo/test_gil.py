@@ -2,7 +2,7 @@
 
 import re
 
-from locations import ROOT
+from support.locations import ROOT
 
 
 def test_only_functions_that_never_block_keep_the_gil():

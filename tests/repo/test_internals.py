@@ -6,7 +6,8 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from locations import ROOT
+
+from support.locations import ROOT
 
 INTERNALS = ROOT / "docs" / "internals"
 PAGES = [ROOT / "CONTRIBUTING.md", *sorted(INTERNALS.glob("*.md"))]

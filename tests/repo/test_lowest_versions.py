@@ -10,8 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import msgspec
-from locations import ROOT
 from packaging.version import Version
+
+from support.locations import ROOT
 
 
 def test_every_declared_lower_bound_is_locked() -> None:

@@ -7,8 +7,9 @@ import textwrap
 from pathlib import Path
 
 import pytest
-from doc_examples import README, TUTORIAL, blocks, directed
-from locations import ROOT
+
+from support.locations import ROOT
+from support.running.doc_examples import README, TUTORIAL, blocks, directed
 
 DOCUMENTS = [
     README,

@@ -4,9 +4,8 @@ import dataclasses
 import re
 import runpy
 
-from locations import ROOT
-
 from raftify_ffi import Status
+from support.locations import ROOT
 
 GENERATOR = runpy.run_path(str(ROOT / "tools" / "generate_reference.py"))
 

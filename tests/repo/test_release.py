@@ -4,7 +4,8 @@ import re
 import subprocess
 
 import pytest
-from locations import ROOT
+
+from support.locations import ROOT
 
 WORKFLOWS = {file.name: file.read_text() for file in ROOT.glob(".github/workflows/*.yml")}
 MAKEFILES = "".join(file.read_text() for file in (ROOT / "Makefile", *ROOT.glob("tools/make/*.mk")))

@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from doc_examples import README, blocks
-from locations import ROOT
-from restarts.inventory import ELSEWHERE, RECIPES, SCRIPTS
+from support.locations import ROOT
+from support.restarts.inventory import ELSEWHERE, RECIPES, SCRIPTS
+from support.running.doc_examples import README, blocks
 
 SUFFIXES = {".md", ".py", ".sh", ".c", ".cpp", ".go", ".java", ".js"}
 #: The API reference has only signatures and excerpts.

@@ -13,8 +13,9 @@ Any module may schedule an event that a higher layer handles.
 import re
 
 import pytest
-from locations import ROOT
-from rust_source import first_names, inherent_impls, module_path, rust_files
+
+from support.locations import ROOT
+from support.rust_source import first_names, inherent_impls, module_path, rust_files
 
 FOLDERS = {"sim": ROOT / "engine" / "sim" / "sim", "client": ROOT / "engine" / "src" / "client"}
 

@@ -7,8 +7,8 @@ These tests match source text without comments and unit tests. They check every 
 import re
 from graphlib import TopologicalSorter
 
-from locations import ROOT
-from rust_source import first_names, inherent_impls, module_path, rust_files
+from support.locations import ROOT
+from support.rust_source import first_names, inherent_impls, module_path, rust_files
 
 #: From the bottom up. Folders in one row must not import each other.
 LAYERS = [["protocol"], ["types"], ["tls"], ["connection"], ["state"], ["peer", "rpc"], ["server"]]

@@ -8,7 +8,8 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from locations import ROOT
+
+from support.locations import ROOT
 
 HERE = ROOT
 PROTO = HERE / "docs" / "internals" / "raftify.proto"

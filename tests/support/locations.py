@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-SUPPORT = Path(__file__).resolve().parent
-ROOT = SUPPORT.parents[1]
-DATA = ROOT / "tests" / "data"
-PROGRAMS = SUPPORT / "programs"
+#: A process needs this folder on its path to import `support`.
+TESTS = Path(__file__).resolve().parents[1]
+ROOT = TESTS.parent
+DATA = TESTS / "data"
+PROGRAMS = TESTS / "support" / "programs"

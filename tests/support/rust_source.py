@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from locations import ROOT
+from support.locations import ROOT
 
 CORE = ROOT / "engine" / "core" / "src"
 

@@ -8,11 +8,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from harness import nodes_in_one_loop, quick_config, wait_settled
-from polling import TIMEOUT
-from stores import Rows
 
 from raftify_ffi import MachineFailed, Raft
+from support.harness import nodes_in_one_loop, quick_config, wait_settled
+from support.polling import TIMEOUT
+from support.state_machines.stores import Rows
 
 
 async def test_a_store_whose_file_was_locked_for_a_while_has_every_command_in_the_end(tmp_path: Path) -> None:

@@ -14,7 +14,6 @@ from functools import partial
 from multiprocessing.pool import ThreadPool
 
 import pytest
-from harness import free_addrs, one_node, quick_config
 
 from raftify_ffi import (
     ApplyError,
@@ -27,6 +26,7 @@ from raftify_ffi import (
     command,
     query,
 )
+from support.harness import free_addrs, one_node, quick_config
 
 
 def recurse(depth):

@@ -7,10 +7,10 @@ import logging
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from stores import Scripted
 
 from raftify_ffi import ApplyError
+from support.harness import one_node
+from support.state_machines.stores import Scripted
 
 REFUSED = b"raise:ValueError:not yours"
 

@@ -11,10 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import nodes_in_one_loop, wait_settled
-from helpers.apply.slow_queries import Gate, Purse
-from helpers.apply.slow_queries import gate as gate
-from polling import TIMEOUT
 
 from raftify_ffi import (
     Raft,
@@ -22,6 +18,10 @@ from raftify_ffi import (
     Refused,
 )
 from raftify_ffi._apply.query_threads import SLOW_QUERY_ADVICE
+from support.harness import nodes_in_one_loop, wait_settled
+from support.node.slow_queries import Gate, Purse
+from support.node.slow_queries import gate as gate
+from support.polling import TIMEOUT
 
 
 @asynccontextmanager

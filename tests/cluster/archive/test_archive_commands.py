@@ -15,20 +15,20 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from archive_objects import fill
-from archive_workloads import OldNotes
-from archiving import archiving
-from cli_runner import answer, failure, raftify_cli
-from harness import LoopCluster
-from polling import TIMEOUT, eventually, until
-from processes import Process
-from restored_nodes import archive_cli, restored_node
-from s3_server import S3Server
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.layout import key_of
 from raftify_ffi.cli._exit import ExitCode
+from support.archive.archiving import archiving
+from support.archive.objects import fill
+from support.archive.restored_nodes import archive_cli, restored_node
+from support.archive.workloads import OldNotes
+from support.harness import LoopCluster
+from support.infrastructure.s3_server import S3Server
+from support.polling import TIMEOUT, eventually, until
+from support.running.cli_runner import answer, failure, raftify_cli
+from support.running.processes import Process
 
 pytestmark = pytest.mark.xdist_group("archive_commands")
 

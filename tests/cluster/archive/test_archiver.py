@@ -7,14 +7,6 @@ import sys
 from dataclasses import dataclass
 
 import pytest
-from harness import SLOW_ELECTIONS, quick_config
-from helpers.archive.archiver import archived, archiving, commands_in, reasons, write
-from helpers.archive.archiver import catalog as catalog
-from helpers.archive.archiver import destination as destination
-from polling import TIMEOUT, until
-from processes import Process
-from s3_server import S3Server
-from stores import KeyValue
 
 from raftify_ffi import Raft, Replicated, WrongDirectory, command
 from raftify_ffi._archive.archiver import Archiver
@@ -22,6 +14,14 @@ from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.follower import now_us
 from raftify_ffi._ffi.offline import rebuild
 from raftify_ffi._util.cancel_scope import cancel_all
+from support.archive.archiver import archived, archiving, commands_in, reasons, write
+from support.archive.archiver import catalog as catalog
+from support.archive.archiver import destination as destination
+from support.harness import SLOW_ELECTIONS, quick_config
+from support.infrastructure.s3_server import S3Server
+from support.polling import TIMEOUT, until
+from support.running.processes import Process
+from support.state_machines.stores import KeyValue
 
 
 async def test_changed_code_gets_a_base(raft_cluster, destination, catalog):

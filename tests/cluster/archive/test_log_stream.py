@@ -7,9 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node, quick_config, wait_for_repair
-from polling import until
-from stores import Journal
 
 from raftify_ffi import (
     HistoryLost,
@@ -27,6 +24,9 @@ from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._node.log_restore import restore_log
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs, one_node, quick_config, wait_for_repair
+from support.polling import until
+from support.state_machines.stores import Journal
 
 
 def now_us() -> int:

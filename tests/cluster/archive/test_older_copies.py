@@ -5,15 +5,15 @@ import shutil
 from contextlib import AsyncExitStack
 
 import pytest
-from archive_workloads import Kit, Sql, Write
-from archiving import archiving
-from cli_runner import answer, failure
-from harness import LoopCluster
-from restored_nodes import archive_cli, restored_node
 
 from raftify_ffi import RaftServiceClient
 from raftify_ffi._archive.cluster_log import ClusterLog
 from raftify_ffi.cli._exit import ExitCode
+from support.archive.archiving import archiving
+from support.archive.restored_nodes import archive_cli, restored_node
+from support.archive.workloads import Kit, Sql, Write
+from support.harness import LoopCluster
+from support.running.cli_runner import answer, failure
 
 
 def writes(key, count):

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deadlines import growing_timeouts
-from harness import free_addrs, one_node, quick_config
-from helpers.bridge.blocked_loops import blocked
-from helpers.bridge.blocked_loops import home as home
-from stores import KeyValue
 
 from raftify_ffi import Raft, RaftError, RaftServiceClient, RaftTimeout
 from raftify_ffi._bridge import registry
+from support.harness import free_addrs, one_node, quick_config
+from support.node.blocked_loops import blocked
+from support.node.blocked_loops import home as home
+from support.plugins.deadlines import growing_timeouts
+from support.state_machines.stores import KeyValue
 
 
 @pytest.mark.hangs_after(30)

@@ -7,12 +7,12 @@ import shutil
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import Raft, Role, WrongDirectory
 from raftify_ffi.cli._status import assess
+from support.harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
 
 TWO_HEALTHY = "3/3 voters up, 2 healthy, tolerates 0 failures; the cluster still serves requests"
 

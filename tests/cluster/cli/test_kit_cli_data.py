@@ -6,13 +6,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from helpers.cli.kit_cli_data import Cli
-from helpers.cli.kit_cli_data import cli as cli
-
 from raftify_ffi import Replicated, command, query
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.client.kit_cli_data import Cli
+from support.client.kit_cli_data import cli as cli
 
 
 class Accounts(Replicated):

@@ -8,13 +8,13 @@ import logging
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import MembershipError, Raft
 from raftify_ffi.cli._status import look
 from raftify_ffi.cli._watch import look_later
+from support.harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
 
 
 async def test_initial_members_that_were_given_different_addresses_show_both_lists(tmp_path: Path) -> None:

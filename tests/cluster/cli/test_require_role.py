@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from certificates import Authority
 
 from raftify_ffi.cli._app import execute
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.testing import free_ports
+from support.infrastructure.certificates import Authority
 
 
 def test_serve_applies_the_requirement_from_any_source_to_certificates_from_any_source(

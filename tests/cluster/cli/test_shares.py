@@ -4,12 +4,12 @@ import asyncio
 import re
 
 import pytest
-from cli_runner import raftify_cli
-from polling import until
 
 from raftify_ffi import kit
 from raftify_ffi._capacity.plan import DiskPlan, MemoryPlan
 from raftify_ffi._model.quota import format_size
+from support.polling import until
+from support.running.cli_runner import raftify_cli
 
 MIB = 1 << 20
 

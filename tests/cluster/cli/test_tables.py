@@ -3,12 +3,11 @@
 import asyncio
 import re
 
-from accounts import Accounts
-from cli_runner import answer, raftify_cli
-from harness import free_addrs, one_node, quick_config
-
 from raftify_ffi import Raft
 from raftify_ffi.cli._shares import shares_table
+from support.harness import free_addrs, one_node, quick_config
+from support.running.cli_runner import answer, raftify_cli
+from support.state_machines.accounts import Accounts
 
 
 async def test_a_node_is_described_before_and_after_it_joins(tmp_path):

@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import failure, raftify_cli
-from harness import LoopCluster, nodes_in_one_loop, wait_for_repair
-from polling import TIMEOUT, eventually, until
-from sqlite_clusters import rows_of, stores
 
 from raftify_ffi import Replicated, command
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import SharedState, SqliteStore
 from raftify_ffi.kit._counters import Counters
+from support.harness import LoopCluster, nodes_in_one_loop, wait_for_repair
+from support.polling import TIMEOUT, eventually, until
+from support.running.cli_runner import failure, raftify_cli
+from support.sql.clusters import rows_of, stores
 
 
 class Users(Replicated):

@@ -7,10 +7,6 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from blocking_accounts import Accounts
-from leader_failures import Failure
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import (
     InvalidArgument,
@@ -18,6 +14,10 @@ from raftify_ffi import (
     connect_blocking,
 )
 from raftify_ffi.testing import RaftClusters
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT
+from support.state_machines.blocking_accounts import Accounts
+from support.state_machines.stores import KeyValue
 
 
 async def test_any_number_of_threads_use_one_client(raft_cluster: RaftClusters) -> None:

@@ -8,12 +8,12 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from helpers.client.blocking_commands import Notes
-from polling import TIMEOUT
 
 from raftify_ffi import RaftError, Replicated, command, connect_blocking
 from raftify_ffi._client.loop_thread import ThreadCall
 from raftify_ffi.testing import RaftClusters
+from support.client.blocking_commands import Notes
+from support.polling import TIMEOUT
 
 
 class NotesV2(Replicated, name="Notes", version=2, before=Notes):

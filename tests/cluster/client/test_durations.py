@@ -3,7 +3,7 @@
 import inspect
 import re
 
-from interface import python as interface
+from support.compat.interface import python as interface
 
 TIME_NAME = re.compile(r"(.*_)?(timeout|ttl|lease|delay|span|interval|seconds|retry_in|expires)|hung_.*")
 #: Parameters that are annotated as floats or named like times, but do not take a duration from the application.

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from harness import free_addrs, quick_config
-from polling import TIMEOUT
-
 from raftify_ffi import Raft, RaftServiceClient
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
 
 
 class Counter:

@@ -7,10 +7,6 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
-from helpers.client.queries import Answering, Purse
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import (
     ApplyError,
@@ -23,6 +19,10 @@ from raftify_ffi import (
     ResultLost,
     query,
 )
+from support.client.queries import Answering, Purse
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 _64_MIB = 64 << 20
 

@@ -7,11 +7,10 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from harness import QUICK_ELECTIONS, free_addrs, nodes_in_one_loop, quick_config
-from lossy_link import Counter, LossyWay, behind_a_lossy_way
-from polling import TIMEOUT
-
 from raftify_ffi import NotLeader, Raft, RaftServiceClient
+from support.faults.lossy_link import Counter, LossyWay, behind_a_lossy_way
+from support.harness import QUICK_ELECTIONS, free_addrs, nodes_in_one_loop, quick_config
+from support.polling import TIMEOUT
 
 
 async def test_a_repeated_command_is_known_after_a_snapshot_and_a_restart(tmp_path: Path, log_engine: str) -> None:

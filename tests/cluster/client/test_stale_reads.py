@@ -12,10 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import answer, raftify_cli
-from deadlines import times_out
-from harness import LoopCluster, free_addrs, quick_config
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     InvalidArgument,
@@ -31,6 +27,10 @@ from raftify_ffi import (
     query,
 )
 from raftify_ffi.kit import SqliteStore
+from support.harness import LoopCluster, free_addrs, quick_config
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import answer, raftify_cli
 
 
 class Tally(Replicated):

@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from cli_runner import answer, failure, raftify_cli
-from deadlines import growing_timeouts, times_out
-from harness import free_addrs, one_node, quick_config
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import NoLeader, Raft, RaftServiceClient, Role
 from raftify_ffi.cli._exit import ExitCode
+from support.harness import free_addrs, one_node, quick_config
+from support.plugins.deadlines import growing_timeouts, times_out
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import answer, failure, raftify_cli
+from support.state_machines.stores import KeyValue
 
 
 class Nodes(NamedTuple):

@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from harness import nodes_in_one_loop
-from helpers.client.watch import Counter
-from polling import TIMEOUT
-
 from raftify_ffi import (
     RaftServiceClient,
 )
 from raftify_ffi.testing import RaftClusters
+from support.client.watch import Counter
+from support.harness import nodes_in_one_loop
+from support.polling import TIMEOUT
 
 
 async def test_a_watch_gives_the_present_answer_and_then_each_that_stays(tmp_path: Path) -> None:

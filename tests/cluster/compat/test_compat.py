@@ -10,9 +10,6 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from harness import free_addrs, quick_config
-from helpers.compat.compat import HashStore, Log, SetCommand
-from polling import TIMEOUT
 
 import raftify_ffi
 from raftify_ffi import ApplyError, MachineFailed, RaftServiceClient, compat
@@ -24,6 +21,9 @@ from raftify_ffi.compat import (
     Raft,
     Slogger,
 )
+from support.compat.raftify_py_stores import HashStore, Log, SetCommand
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
 
 
 async def test_a_program_of_0_1_78_runs(tmp_path: Path) -> None:

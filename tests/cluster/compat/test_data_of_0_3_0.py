@@ -14,17 +14,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import recorded_checks_0_2_0 as previous
-from cli_runner import raftify_cli
-from polling import TIMEOUT
-from recorded_archive import Archive, Visit
-from recorded_checks_0_2_0 import assert_three_equal_states, connected, fields
-from recorded_checks_0_3_0 import PEERS, check_kit
-from recorded_checks_0_3_0 import data as data
-from recorded_checks_0_3_0 import ports as ports
-from released import load, restore, running_in_thread, typed
 
 from raftify_ffi import BlockingClient, kit
+from support.compat import recorded_checks_0_2_0 as previous
+from support.compat.recorded_archive import Archive, Visit
+from support.compat.recorded_checks_0_2_0 import assert_three_equal_states, connected, fields
+from support.compat.recorded_checks_0_3_0 import PEERS, check_kit
+from support.compat.recorded_checks_0_3_0 import data as data
+from support.compat.recorded_checks_0_3_0 import ports as ports
+from support.compat.released import load, restore, running_in_thread, typed
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 

@@ -10,18 +10,18 @@ from contextlib import closing, contextmanager
 
 import pytest
 import sqlite_vec
-from archiving import archiving
-from cli_runner import raftify_cli
-from harness import free_addrs, peer_list
-from helpers.compat.recorded_archives import PERIOD_COLUMNS, archive, columns, digest
-from polling import TIMEOUT
-from recorded_checks_0_2_0 import connected, fields
-from recorded_checks_0_3_0 import check_kit
-from recorded_league import League
-from released import load, recorded, running_in_thread, typed, unpacked
 
 from raftify_ffi import kit
 from raftify_ffi.cli._exit import ExitCode
+from support.archive.archiving import archiving
+from support.compat.archive_answers import PERIOD_COLUMNS, archive, columns, digest
+from support.compat.recorded_checks_0_2_0 import connected, fields
+from support.compat.recorded_checks_0_3_0 import check_kit
+from support.compat.recorded_league import League
+from support.compat.released import load, recorded, running_in_thread, typed, unpacked
+from support.harness import free_addrs, peer_list
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
 
 COMMIT = "9f031a1"
 on_recorded_ports = pytest.mark.xdist_group("recorded members")

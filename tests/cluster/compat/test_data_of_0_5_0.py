@@ -9,14 +9,14 @@ import sqlite3
 from contextlib import closing, contextmanager
 
 import pytest
-from cli_runner import raftify_cli
-from helpers.compat.recorded_archives import PERIOD_COLUMNS, archive, columns, digest
-from polling import TIMEOUT
-from recorded_board import Board, Card, Event
-from recorded_checks_0_2_0 import connected
-from released import load, recorded, restore, running_in_thread, unpacked
 
 from raftify_ffi import kit
+from support.compat.archive_answers import PERIOD_COLUMNS, archive, columns, digest
+from support.compat.recorded_board import Board, Card, Event
+from support.compat.recorded_checks_0_2_0 import connected
+from support.compat.released import load, recorded, restore, running_in_thread, unpacked
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
 
 COMMIT = "8c29328"
 LETTERS = "SELECT letter, filler FROM book ORDER BY rowid"

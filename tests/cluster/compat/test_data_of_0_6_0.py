@@ -14,11 +14,11 @@ import sys
 from contextlib import asynccontextmanager
 
 import pytest
-from harness import QUICK_ELECTIONS, nodes_at, quick_config
-from polling import TIMEOUT, until
-from released import load, recorded, restore, unpacked
 
 from raftify_ffi import Raft, RaftError, RaftServiceClient, Refused, WrongDirectory
+from support.compat.released import load, recorded, restore, unpacked
+from support.harness import QUICK_ELECTIONS, nodes_at, quick_config
+from support.polling import TIMEOUT, until
 
 COMMIT = "52cb4bf"
 on_recorded_ports = pytest.mark.xdist_group("recorded members")

@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-import directories
 import pytest
-from polling import TIMEOUT
+
+from support.compat import directories
+from support.polling import TIMEOUT
 
 #: These tests run one after the other in one process. In several processes they would wait for each
 #: other.

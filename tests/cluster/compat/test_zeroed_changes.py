@@ -1,6 +1,6 @@
 """Nodes that release 0.2.0 stopped, because it reset `changes()` in upserts, start again and agree with each other.
 
-`support/zeroed_changes.py` recorded their directories. Every cluster has acknowledged a duplicate row, which is kept.
+`support/compat/zeroed_changes.py` recorded their directories. Every cluster has acknowledged a duplicate row, which is kept.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 
-import directories
 import pytest
-from harness import wait_for_repair
-from polling import TIMEOUT
-from sqlite_store import opened
-from zeroed_changes import ARCHIVE, PEERS, PORTS, member, upsert
 
 from raftify_ffi import Raft, StateDiverged, StorageError
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.compat import directories
+from support.compat.zeroed_changes import ARCHIVE, PEERS, PORTS, member, upsert
+from support.harness import wait_for_repair
+from support.polling import TIMEOUT
+from support.sql.store_driver import opened
 
 pytestmark = [pytest.mark.usefixtures("sql_statements"), pytest.mark.xdist_group("recorded members")]
 

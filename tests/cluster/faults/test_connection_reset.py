@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from harness import SLOW_ELECTIONS
 
 from raftify_ffi import kit
 from raftify_ffi.testing import RaftClusters
+from support.harness import SLOW_ELECTIONS
 
 #: Less than the five election timeouts after which a follower gives up on a lost command.
 TIMEOUT_S = 25.0

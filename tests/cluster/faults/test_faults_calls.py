@@ -8,10 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
-from helpers.faults.faults_calls import CALLS, SHORT
-from polling import TIMEOUT
-from stores import Journal, KeyValue, Scripted
 
 from raftify_ffi import (
     ApplyError,
@@ -29,6 +25,10 @@ from raftify_ffi import (
     SnapshotFailed,
 )
 from raftify_ffi.testing import RaftClusters
+from support.faults.calls import CALLS, SHORT
+from support.harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
+from support.polling import TIMEOUT
+from support.state_machines.stores import Journal, KeyValue, Scripted
 
 MIB = 1 << 20
 

@@ -10,9 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
-from polling import TIMEOUT
-from stores import Journal, KeyValue
 
 from raftify_ffi import (
     ClusterMismatch,
@@ -23,6 +20,9 @@ from raftify_ffi import (
     StorageError,
     WrongDirectory,
 )
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from support.polling import TIMEOUT
+from support.state_machines.stores import Journal, KeyValue
 
 
 def build(tmp_path: Path, **changes: Any) -> Raft[Any]:

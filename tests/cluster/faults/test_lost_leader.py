@@ -9,17 +9,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from blocking_accounts import Accounts
-from harness import LoopCluster
-from leader_failures import Failure, silent_in_gate
-from polling import until
-from sqlite_clusters import connect, session_of, stores
-from stores import KeyValue
 
 from raftify_ffi import Closed, ConnectionFailed, RaftServiceClient, RaftTimeout, dbapi
 from raftify_ffi._sql.client import attempts
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import LoopCluster
+from support.plugins.leader_failures import Failure, silent_in_gate
+from support.polling import until
+from support.sql.clusters import connect, session_of, stores
+from support.state_machines.blocking_accounts import Accounts
+from support.state_machines.stores import KeyValue
 
 NEVER_S = 3600.0
 INSERT = "INSERT INTO t VALUES (?)"

@@ -1,7 +1,7 @@
 """The harness's back end for nodes in the test's event loop."""
 
-from accounts import Accounts
-from harness import LoopCluster, wait_settled
+from support.harness import LoopCluster, wait_settled
+from support.state_machines.accounts import Accounts
 
 
 def assert_settled(cluster, balance):

@@ -5,11 +5,11 @@ from __future__ import annotations
 import tracemalloc
 
 import pytest
-from helpers.kit.kit_bookkeeping import Leader
 
 from raftify_ffi._capacity.plan import MemoryPlan
 from raftify_ffi.kit._dicts import history
 from raftify_ffi.kit._queues import recent_keys
+from support.kit.bookkeeping import Leader
 
 WIDE = "\N{GRINNING FACE}"
 

@@ -8,14 +8,14 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from helpers.kit.kit_bursts import HOUR, MIB, NAME, QUOTA, Call, Cluster
-from helpers.kit.kit_bursts import cluster as cluster
-from polling import until
 
 from raftify_ffi import QuotaExceeded
 from raftify_ffi.kit import Dicts, Queues
 from raftify_ffi.kit._common.part import PartProxy
 from raftify_ffi.kit._queues.messages import New, Put, Taker
+from support.kit.bursts import HOUR, MIB, NAME, QUOTA, Call, Cluster
+from support.kit.bursts import cluster as cluster
+from support.polling import until
 
 KEYS = [str(number) for number in range(100)]
 

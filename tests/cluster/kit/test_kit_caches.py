@@ -6,15 +6,15 @@ import asyncio
 from collections.abc import Awaitable
 
 import pytest
-import released
-from helpers.kit.kit_caches import QUOTA, VALUE, fill
-from polling import TIMEOUT
 
 from raftify_ffi import QuotaExceeded, Replicated, kit
 from raftify_ffi._apply.applier import Applier
 from raftify_ffi._node import eviction
 from raftify_ffi.kit import Dicts, SharedState
 from raftify_ffi.testing import RaftClusters
+from support.compat import released
+from support.kit.caches import QUOTA, VALUE, fill
+from support.polling import TIMEOUT
 
 
 class Site(Replicated):

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from polling import TIMEOUT
 
 from raftify_ffi import InvalidArgument, NoLeader, RaftTimeout, connect_blocking, kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT
 
 #: Calls of each part, for async code and for threads.
 CALLS: list[Callable[[Any], Any]] = [

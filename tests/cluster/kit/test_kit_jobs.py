@@ -12,8 +12,6 @@ from functools import partial
 from typing import Any
 
 import pytest
-from leader_failures import Failure
-from polling import TIMEOUT, until
 
 from raftify_ffi import RaftTimeout, kit
 from raftify_ffi.kit import Queues, SharedState
@@ -21,6 +19,8 @@ from raftify_ffi.kit._common.retry import with_retries
 from raftify_ffi.kit._common.values import written
 from raftify_ffi.kit._queues import consumer
 from raftify_ffi.testing import RaftClusters
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT, until
 
 #: The jobs of the test in which workers and leaders die: `JOBS=10000 pytest …` takes longer.
 JOBS = int(os.environ.get("JOBS", "300"))

@@ -6,12 +6,12 @@ import random
 from typing import Any
 
 import pytest
-from helpers.kit.kit_ledger import Application
-from kit_usage import PREFIXES, OrdinaryUse
-from machines import Replica
 
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.size import estimate
+from support.kit.ledger import Application
+from support.kit.random_commands import PREFIXES, OrdinaryUse
+from support.replicated.replica import Replica
 
 QUOTA = 10**9
 

@@ -3,11 +3,11 @@
 import asyncio
 
 import pytest
-from polling import until
 
 from raftify_ffi import kit
 from raftify_ffi._replicated.machine import machine
 from raftify_ffi.kit._limiters import waiters
+from support.polling import until
 
 pytestmark = pytest.mark.smoke
 

@@ -8,15 +8,15 @@ import time
 from typing import Any
 
 import pytest
-from harness import LoopCluster
-from leader_failures import Failure, silent_in_gate
-from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, NoLeader, kit
 from raftify_ffi._ffi.event_queue import Answer
 from raftify_ffi._model.watch import Watch
 from raftify_ffi.kit import LeaseLost, SharedState
 from raftify_ffi.testing import RaftClusters
+from support.harness import LoopCluster
+from support.plugins.leader_failures import Failure, silent_in_gate
+from support.polling import TIMEOUT, until
 
 
 async def waiting(cluster: LoopCluster[Any], number: int) -> None:

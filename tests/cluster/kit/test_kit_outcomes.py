@@ -4,13 +4,13 @@ import asyncio
 import time
 
 import pytest
-from deadlines import growing_timeouts
-from helpers.kit.kit_outcomes import cluster as cluster
-from helpers.kit.kit_outcomes import shared as shared
-from polling import TIMEOUT
 
 from raftify_ffi import NoLeader, RaftTimeout, kit
 from raftify_ffi.kit import SharedState
+from support.kit.outcomes import cluster as cluster
+from support.kit.outcomes import shared as shared
+from support.plugins.deadlines import growing_timeouts
+from support.polling import TIMEOUT
 
 
 async def test_an_outage_is_never_reported_as_taken_or_empty(cluster, shared):

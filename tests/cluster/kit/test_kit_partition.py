@@ -8,12 +8,12 @@ import socket
 from collections import Counter
 
 import pytest
-from leader_failures import Failure
 
 from raftify_ffi import InvalidArgument, kit
 from raftify_ffi.kit import Leases, SharedState
 from raftify_ffi.kit._leases.partition import divided
 from raftify_ffi.testing import RaftClusters
+from support.plugins.leader_failures import Failure
 
 ITEMS = [f"shard {number}" for number in range(7)]
 

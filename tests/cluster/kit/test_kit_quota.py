@@ -8,12 +8,12 @@ import random
 from collections.abc import Awaitable, Callable
 
 import pytest
-from harness import LoopCluster
-from polling import TIMEOUT, until
 
 from raftify_ffi import QuotaExceeded, Refused, kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
+from support.harness import LoopCluster
+from support.polling import TIMEOUT, until
 
 QUOTA = 400_000
 SEEDS = 2

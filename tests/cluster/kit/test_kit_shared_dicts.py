@@ -9,13 +9,13 @@ from functools import partial
 from typing import Any
 
 import pytest
-from leader_failures import Failure
 
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._common.retry import with_retries
 from raftify_ffi.kit._dicts.handles import Change, Entry, Transaction
 from raftify_ffi.testing import RaftClusters
+from support.plugins.leader_failures import Failure
 
 
 async def test_many_clients_that_compare_and_set_lose_nothing(raft_cluster: RaftClusters) -> None:

@@ -11,10 +11,11 @@ import time
 from dataclasses import replace
 
 import pytest
-from kit_simulator.cases import CASES, keep, load
-from kit_simulator.known_faults import KNOWN_FAULTS, put_back
-from kit_simulator.profile import Fault, Profile
-from kit_simulator.run import WORKLOADS, SeedFailed, profiles, run
+
+from support.simulators.kit.cases import CASES, keep, load
+from support.simulators.kit.known_faults import KNOWN_FAULTS, put_back
+from support.simulators.kit.profile import Fault, Profile
+from support.simulators.kit.run import WORKLOADS, SeedFailed, profiles, run
 
 BASE = os.environ.get("KIT_SIM_BASE", "0")
 SEEDS = int(os.environ.get("KIT_SIM_SEEDS", 10 * len(WORKLOADS)))

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import pytest
-from kit_clock import later
 
 from raftify_ffi import Refused, Replicated
 from raftify_ffi.kit import Leases
@@ -21,6 +20,7 @@ from raftify_ffi.kit._limiters.state import Limits
 from raftify_ffi.kit._queues.messages import STATES, New, Put, Taker
 from raftify_ffi.kit._queues.state import Queues
 from raftify_ffi.kit._sets import Sets
+from support.kit.clock import later
 
 NAMES = ["a", "b"]
 WHO = ["ann", "bob", "eve", "dan", "kim"]

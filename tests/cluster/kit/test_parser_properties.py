@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import pytest
-from helpers.kit.parser_properties import DAY, any_text, effect_of, made_of, repeatable, utc
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -16,6 +15,7 @@ from raftify_ffi import InvalidArgument
 from raftify_ffi._sql.client.scripts import statements_of
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.schedule import next_time
+from support.kit.parser_properties import DAY, any_text, effect_of, made_of, repeatable, utc
 
 tricky = made_of(";", "'", '"', "`", "[", "]", "--", "/*", "*/", "*", "/", "\n", "\r", " ", "END", "ü", max_size=6)
 literal = tricky.map(lambda text: "'" + text.replace("'", "''") + "'")

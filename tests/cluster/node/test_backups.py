@@ -11,12 +11,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-import directories
 import pytest
-from cli_runner import failure, raftify_cli
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config, running, wait_settled
-from helpers.node.backups import Pairs, answer, pair
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     InvalidConfig,
@@ -34,6 +29,11 @@ from raftify_ffi import (
 )
 from raftify_ffi._ffi.offline import check, rebuild
 from raftify_ffi.cli._exit import ExitCode
+from support.compat import directories
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config, running, wait_settled
+from support.node.backups import Pairs, answer, pair
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import failure, raftify_cli
 
 
 class Colours(Replicated):

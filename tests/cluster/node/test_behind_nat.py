@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from certificates import Authority
-from harness import free_addrs, quick_config
-from stores import Purses
 
 from raftify_ffi import Raft
 from raftify_ffi._model.address import local_address
+from support.harness import free_addrs, quick_config
+from support.infrastructure.certificates import Authority
+from support.state_machines.stores import Purses
 
 
 @pytest.mark.parametrize("has_tls", [False, True])

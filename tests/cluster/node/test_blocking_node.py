@@ -8,8 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from harness import free_addrs, quick_config
-from polling import TIMEOUT
 
 from raftify_ffi import (
     BlockingRaft,
@@ -27,6 +25,8 @@ from raftify_ffi import (
     kit,
     query,
 )
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
 
 NODES = []
 

@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import raftify_cli
-from deadlines import times_out
-from harness import free_addrs, quick_config
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import NoLeader, Raft, RaftConfig, WrongDirectory
+from support.harness import free_addrs, quick_config
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
+from support.state_machines.stores import KeyValue
 
 
 async def start(

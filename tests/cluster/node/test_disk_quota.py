@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, quick_config
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import DiskFull, Raft, RaftError
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 QUOTA = 8 << 20
 

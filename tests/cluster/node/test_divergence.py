@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import nodes_in_one_loop, quick_config, wait_settled
-from polling import TIMEOUT
-from stores import KeyValue, Rows
 
 from raftify_ffi import Applied, ApplyError, NodeDiverged, Raft, RaftError, StateDiverged
 from raftify_ffi._bridge import open_node
 from raftify_ffi.cli._status import View
 from raftify_ffi.testing import RaftClusters
+from support.harness import nodes_in_one_loop, quick_config, wait_settled
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue, Rows
 
 #: The number of proposals after which a node must have been found out.
 PATIENCE = 500

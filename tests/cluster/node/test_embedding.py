@@ -6,10 +6,6 @@ import logging
 import traceback
 
 import pytest
-from accounts import Accounts
-from harness import free_addrs, one_node, quick_config
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import (
     DirectoryInUse,
@@ -24,6 +20,10 @@ from raftify_ffi import (
     query,
     run,
 )
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import TIMEOUT, until
+from support.state_machines.accounts import Accounts
+from support.state_machines.stores import KeyValue
 
 
 def define(has_reset=False, version=1):

@@ -11,12 +11,6 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from certificates import Authority
-from cli_runner import raftify_cli
-from harness import LoopCluster, free_addrs, quick_config
-from helpers.node.monitoring_port import monitored, scrape
-from polling import TIMEOUT, until
-from stores import KeyValue, Rows
 
 from raftify_ffi import (
     Json,
@@ -33,6 +27,12 @@ from raftify_ffi import (
 from raftify_ffi._replicated.size import estimate
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit._dicts.caches import Caches
+from support.harness import LoopCluster, free_addrs, quick_config
+from support.infrastructure.certificates import Authority
+from support.node.monitoring_port import monitored, scrape
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
+from support.state_machines.stores import KeyValue, Rows
 
 
 class Scores(Replicated):

@@ -6,11 +6,11 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, nodes_at, quick_config
-from polling import TIMEOUT, until
 
 from raftify_ffi import Raft, Replicated, Role, command, kit, query
 from raftify_ffi._ffi.offline import rebuild
+from support.harness import free_addrs, nodes_at, quick_config
+from support.polling import TIMEOUT, until
 
 
 async def test_tokens_rise_across_any_sequence_of_restores_and_recoveries(tmp_path: Path) -> None:

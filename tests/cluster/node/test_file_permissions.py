@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import Raft
 from raftify_ffi._ffi.offline import rebuild
 from raftify_ffi._sql.legacy.copies import SnapshotChunks
 from raftify_ffi.kit import SqliteStore
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 
 @pytest.fixture(autouse=True)

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from polling import TIMEOUT, until
 
 from raftify_ffi import Closed, Replicated, command
+from support.polling import TIMEOUT, until
 
 
 class Counter(Replicated):

@@ -2,12 +2,11 @@
 
 import asyncio
 
-from harness import QUICK_ELECTIONS, one_node, quick_config
-from polling import until
-from stores import KeyValue
-
 from raftify_ffi import Raft
 from raftify_ffi._ffi.offline import rebuild
+from support.harness import QUICK_ELECTIONS, one_node, quick_config
+from support.polling import until
+from support.state_machines.stores import KeyValue
 
 
 async def test_the_jump_does_not_count_as_unapplied_entries(tmp_path):

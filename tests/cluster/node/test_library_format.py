@@ -10,9 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deploys import load, three
-from harness import free_addrs, one_node, quick_config
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     Applied,
@@ -28,6 +25,9 @@ from raftify_ffi._apply.byte_store import ByteStore
 from raftify_ffi._model.store_interface import Batch, Store
 from raftify_ffi.testing import _recording
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
+from support.faults.rolling_deploys import load, three
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import TIMEOUT, until
 
 
 class Recorder:

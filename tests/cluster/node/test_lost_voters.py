@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import QUICK_ELECTIONS, LoopCluster
-from polling import until
-from stores import KeyValue
 
 from raftify_ffi import Role
+from support.harness import QUICK_ELECTIONS, LoopCluster
+from support.polling import until
+from support.state_machines.stores import KeyValue
 
 
 async def with_learner(cluster: LoopCluster[Any]) -> tuple[int, int, int, int]:

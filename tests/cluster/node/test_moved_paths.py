@@ -5,12 +5,12 @@ import os
 from pathlib import Path
 
 import pytest
-from accounts import Accounts
-from certificates import Authority
-from harness import one_node
-from polling import TIMEOUT, until
 
 from raftify_ffi import RaftError, RaftServiceClient, TlsConfig, connect_blocking, kit
+from support.harness import one_node
+from support.infrastructure.certificates import Authority
+from support.polling import TIMEOUT, until
+from support.state_machines.accounts import Accounts
 
 
 def swap_link(target):

@@ -7,9 +7,6 @@ import contextlib
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config, wait_settled
-from polling import TIMEOUT
-from stores import AsyncKeyValue, KeyValue
 
 from raftify_ffi import (
     DirectoryInUse,
@@ -25,6 +22,9 @@ from raftify_ffi import (
     Role,
 )
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config, wait_settled
+from support.polling import TIMEOUT
+from support.state_machines.stores import AsyncKeyValue, KeyValue
 
 pytestmark = pytest.mark.smoke
 

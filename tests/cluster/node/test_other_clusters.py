@@ -6,13 +6,13 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 
 import pytest
-from deadlines import times_out
-from harness import free_addrs, one_node
-from polling import TIMEOUT
-from stores import Purses
 
 from raftify_ffi import ClusterMismatch, NoLeader, Raft, RaftServiceClient
 from raftify_ffi._ffi.offline import rebuild
+from support.harness import free_addrs, one_node
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT
+from support.state_machines.stores import Purses
 
 
 def cluster(log_dir: Path, addr: str) -> AbstractAsyncContextManager[Raft[Purses]]:

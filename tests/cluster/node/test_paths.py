@@ -8,11 +8,11 @@ import shutil
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, quick_config
-from polling import TIMEOUT
 
 from raftify_ffi import InvalidConfig, Raft, TlsConfig, kit
 from raftify_ffi.cli._app import execute
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
 
 
 @pytest.fixture(autouse=True)

@@ -7,9 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import LoopCluster
-from helpers.node.prepare_step import Heap, Names
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     InvalidArgument,
@@ -18,6 +15,9 @@ from raftify_ffi import (
     RaftServiceClient,
     Refused,
 )
+from support.harness import LoopCluster
+from support.node.prepare_step import Heap, Names
+from support.polling import TIMEOUT, until
 
 
 async def test_every_route_gets_results_replies_and_rejections(tmp_path: Path) -> None:

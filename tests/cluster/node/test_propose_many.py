@@ -6,8 +6,9 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import nodes_in_one_loop
-from stores import AsyncKeyValue, KeyValue
+
+from support.harness import nodes_in_one_loop
+from support.state_machines.stores import AsyncKeyValue, KeyValue
 
 
 @pytest.mark.parametrize("kind", [KeyValue, AsyncKeyValue])

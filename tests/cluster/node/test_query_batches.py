@@ -6,9 +6,9 @@ import time
 from contextlib import nullcontext, suppress
 
 import pytest
-from harness import LoopCluster
 
 from raftify_ffi import RaftError, Replicated, command, query
+from support.harness import LoopCluster
 
 
 class Counter(Replicated):

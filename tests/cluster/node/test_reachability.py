@@ -6,12 +6,12 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from harness import LoopCluster, free_addrs, quick_config
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import MemberReachable, MemberUnreachable, NoLeader, Raft
+from support.harness import LoopCluster, free_addrs, quick_config
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
+from support.state_machines.stores import KeyValue
 
 
 async def next_change(events, node_id: int) -> MemberReachable | MemberUnreachable:

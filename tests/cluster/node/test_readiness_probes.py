@@ -6,11 +6,11 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import LoopCluster, quick_config
-from polling import until
-from stores import KeyValue, Purses
 
 from raftify_ffi import Raft, RaftConfig, RaftTimeout
+from support.harness import LoopCluster, quick_config
+from support.polling import until
+from support.state_machines.stores import KeyValue, Purses
 
 
 async def is_ready(raft: Raft) -> bool:

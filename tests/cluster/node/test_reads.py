@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from harness import nodes_in_one_loop, one_node
-from stores import AsyncKeyValue
+from support.harness import nodes_in_one_loop, one_node
+from support.state_machines.stores import AsyncKeyValue
 
 
 async def test_a_read_sees_what_was_acknowledged_anywhere_before(tmp_path: Path) -> None:

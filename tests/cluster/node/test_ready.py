@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
-from stores import KeyValue, Scripted
 
 from raftify_ffi import Applied, Raft, RaftTimeout
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from support.state_machines.stores import KeyValue, Scripted
 
 
 async def test_a_node_is_ready_once_its_store_has_what_was_committed_before_it_started(tmp_path: Path) -> None:

@@ -8,15 +8,15 @@ import shutil
 from contextlib import ExitStack
 
 import pytest
-from harness import free_addrs, quick_config, wait_settled
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import BlockingRaft, ClusterJoinTicket, NoLeader, Raft, RaftTimeout, WrongDirectory, compat
 from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._model.ticket import provisional_id
 from raftify_ffi._node import join, requested_ids
 from raftify_ffi._node.member_directories import MemberDirectory, member_to_resume
+from support.harness import free_addrs, quick_config, wait_settled
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
 
 #: The deadline of a request that no cluster can answer.
 HOPELESS = 0.1

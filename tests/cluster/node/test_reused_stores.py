@@ -4,7 +4,8 @@ import random
 import shutil
 
 import pytest
-from harness import one_node
+
+from support.harness import one_node
 
 
 class Tally:

@@ -6,12 +6,12 @@ import dataclasses
 import logging
 from pathlib import Path
 
-import certificates
 import pytest
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
 
 from raftify_ffi import Config, PermissionDenied, Raft, RaftServiceClient, TlsConfig, TlsError, kit
 from raftify_ffi.cli._certificates import CLIENT_ROLES, Authority
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from support.infrastructure import certificates
 
 
 def issue(directory: Path, role: str | None, days: int = 365) -> TlsConfig:

@@ -12,12 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import nodes_in_one_loop, one_node, quick_config
-from helpers.node.shutdown import SOON, elsewhere, node
-from helpers.node.shutdown import orphan as orphan
-from helpers.node.shutdown import threads_end_with_their_test as threads_end_with_their_test
-from polling import until
-from stores import KeyValue, Scripted
 
 from raftify_ffi import (
     Closed,
@@ -29,6 +23,12 @@ from raftify_ffi._bridge import bridge as _bridge
 from raftify_ffi._bridge import registry
 from raftify_ffi._bridge.open_node import Opening
 from raftify_ffi._ffi.runtime import NativeRuntime
+from support.harness import nodes_in_one_loop, one_node, quick_config
+from support.node.shutdown import SOON, elsewhere, node
+from support.node.shutdown import orphan as orphan
+from support.node.shutdown import threads_end_with_their_test as threads_end_with_their_test
+from support.polling import until
+from support.state_machines.stores import KeyValue, Scripted
 
 # ---- loops that are closed under those who use them ------------------------------------------------------------------------------------
 

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from stores import KeyValue
 
 from raftify_ffi import Config, CorruptData, PresentState, Raft, SnapshotDamaged, SnapshotInfo, SnapshotTaken
+from support.harness import free_addrs, one_node, quick_config
+from support.state_machines.stores import KeyValue
 
 
 def spoil(path: Path, how: str) -> None:

@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deadlines import growing_timeouts
-from harness import free_addrs, quick_config
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import CorruptData, MembershipError, Raft, Replicated, WrongDirectory, command, kit
 from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
+from support.harness import free_addrs, quick_config
+from support.plugins.deadlines import growing_timeouts
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
 
 NAMES = {
     "kit": "the class SharedState",

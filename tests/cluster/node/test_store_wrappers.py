@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
 
 from raftify_ffi import Applied, RaftServiceClient
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
 
 
 class Wrapper:

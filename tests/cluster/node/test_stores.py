@@ -10,9 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, quick_config
-from helpers.node.stores import Durable
-from stores import KeyValue
 
 from raftify_ffi import (
     Closed,
@@ -21,6 +18,9 @@ from raftify_ffi import (
     Role,
     WrongDirectory,
 )
+from support.harness import free_addrs, quick_config
+from support.node.durable_store import Durable
+from support.state_machines.stores import KeyValue
 
 
 class Chunked(KeyValue):

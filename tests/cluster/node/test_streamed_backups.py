@@ -5,14 +5,14 @@ import random
 from contextlib import suppress
 
 import pytest
-from archive_workloads import Kit, Sql, draw_write
-from harness import free_addrs, quick_config
-from polling import TIMEOUT
-from slow_link import slow_link
 
 from raftify_ffi import Raft, RaftError, RaftServiceClient, kit
 from raftify_ffi._ffi.offline import check, rebuild
 from raftify_ffi._util.cancel_scope import cancel_all
+from support.archive.workloads import Kit, Sql, draw_write
+from support.faults.slow_link import slow_link
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
 
 
 @pytest.mark.parametrize("kind", [Sql, Kit])

@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from certificates import Authority
-from cli_runner import raftify_cli
-from harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import Config, InvalidConfig, Raft, RaftServiceClient, TlsConfig, TlsError
+from support.harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
+from support.infrastructure.certificates import Authority
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
+from support.state_machines.stores import KeyValue
 
 
 async def test_members_clients_and_joiners_with_certificates(tmp_path: Path) -> None:

@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import LoopCluster
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     Applied,
@@ -24,6 +22,8 @@ from raftify_ffi import (
     Verification,
 )
 from raftify_ffi.testing import Node
+from support.harness import LoopCluster
+from support.polling import TIMEOUT, until
 
 
 class Plain:

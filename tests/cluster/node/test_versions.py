@@ -7,10 +7,6 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from deploys import load, switched, three
-from harness import free_addrs, one_node, quick_config
-from helpers.node.versions import After, Before
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     FormatTooNew,
@@ -20,6 +16,10 @@ from raftify_ffi import (
     RaftServiceClient,
     VersionChanged,
 )
+from support.faults.rolling_deploys import load, switched, three
+from support.harness import free_addrs, one_node, quick_config
+from support.node.versions import After, Before
+from support.polling import TIMEOUT, until
 
 
 async def test_a_rolling_deploy_under_load_applies_each_command_in_one_version_on_all_nodes(tmp_path: Path) -> None:

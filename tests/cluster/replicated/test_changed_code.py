@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Annotated
 
 import pytest
-from cli_runner import raftify_cli
-from harness import LoopCluster, free_addrs, quick_config
-from polling import TIMEOUT, until
 
 from raftify_ffi import Closed, Raft, Replicated, Since, command, query
+from support.harness import LoopCluster, free_addrs, quick_config
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
 
 pytestmark = pytest.mark.smoke
 

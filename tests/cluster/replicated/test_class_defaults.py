@@ -3,12 +3,12 @@
 import logging
 
 import pytest
-from harness import one_node
-from polling import until
 
 from raftify_ffi import ApplyError, InvalidConfig, Raft, Replicated, command
 from raftify_ffi._replicated.machine import machine
 from raftify_ffi._replicated.versions.requested_format import requested_format
+from support.harness import one_node
+from support.polling import until
 
 
 class Counter(Replicated):

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Annotated
 
 import pytest
-from deploys import switched, three
-from harness import free_addrs, quick_config
-from helpers.replicated.class_evolution import Old, OldNote
-from polling import TIMEOUT
 
 from raftify_ffi import Raft, RaftError, RaftServiceClient, Refused, Replicated, Since, command, query
+from support.faults.rolling_deploys import switched, three
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
+from support.replicated.class_evolution import Old, OldNote
 
 
 @dataclass

@@ -13,12 +13,12 @@ from typing import Any
 import msgspec
 import pytest
 from click.testing import CliRunner
-from deploys import switched, three
-from evolving_shop import EXTRA, RECORDS, release
-from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi.cli._app import app
+from support.faults.rolling_deploys import switched, three
+from support.polling import TIMEOUT
+from support.state_machines.evolving_shop import EXTRA, RECORDS, release
 
 PLACES = [("state", ""), ("argument", ""), *itertools.product(("argument", "result", "nested", "echo"), RECORDS)]
 PATHS = [(), ("shelves", "a")]

@@ -17,14 +17,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 import pytest
-from cli_runner import answer, raftify_cli
-from harness import QUICK_ELECTIONS, LoopCluster, LoopNode, peer_list
-from helpers.replicated.generated_releases import MIGRATIONS, Edit, Model, fee_of, next_edit, source_of, version_of
-from helpers.replicated.releases import Load
-from helpers.replicated.releases import load as load
-from polling import TIMEOUT, until
 
 from raftify_ffi import MembershipError, RaftError, RaftServiceClient, Refused, WrongDirectory
+from support.harness import QUICK_ELECTIONS, LoopCluster, LoopNode, peer_list
+from support.polling import TIMEOUT, until
+from support.replicated.generated_releases import MIGRATIONS, Edit, Model, fee_of, next_edit, source_of, version_of
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
+from support.running.cli_runner import answer, raftify_cli
 
 
 class Release(NamedTuple):

@@ -9,12 +9,12 @@ from typing import Any
 
 import pydantic
 import pytest
-from cli_runner import raftify_cli
-from harness import one_node
 from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument, Json, Refused, Replicated, SnapshotFailed, Table, command, query
 from raftify_ffi._replicated.size.walk import SizeWalk
+from support.harness import one_node
+from support.running.cli_runner import raftify_cli
 
 
 def nested(depth, value=1):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from helpers.replicated.large_commands import MIB, call, machine_of, outcomes, write
-from polling import TIMEOUT
 
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, kit
 from raftify_ffi._replicated.definition.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT
+from support.replicated.large_commands import MIB, call, machine_of, outcomes, write
 
 
 def test_a_command_that_fits_the_quota_but_not_the_memory_is_rejected() -> None:

@@ -8,9 +8,9 @@ import tracemalloc
 from collections.abc import Iterator
 
 import pytest
-from machines import Replica
 
 from raftify_ffi import Replicated, Table, command
+from support.replicated.replica import Replica
 
 MIB = 1 << 20
 

@@ -6,11 +6,10 @@ import re
 from pathlib import Path
 from typing import Any
 
-from harness import one_node, quick_config
-from helpers.replicated.objects_compatibility import Hall, HallV1, Seat
-from polling import TIMEOUT
-
 from raftify_ffi import Raft
+from support.harness import one_node, quick_config
+from support.polling import TIMEOUT
+from support.replicated.objects_compatibility import Hall, HallV1, Seat
 
 
 class LargerHall(Hall, name="Hall", version=3, before=Hall):

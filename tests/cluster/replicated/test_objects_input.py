@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from harness import nodes_in_one_loop
-from helpers.replicated.objects_input import Shelf, call
 
 from raftify_ffi import Applied, ApplyError, Refused, Replicated, command
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.machine.machine import Machine
+from support.harness import nodes_in_one_loop
+from support.replicated.objects_input import Shelf, call
 
 BERLIN = datetime.timezone(datetime.timedelta(hours=2))
 

@@ -12,11 +12,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from accounts import Accounts
-from deadlines import times_out
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config, wait_settled
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import (
     ApplyError,
@@ -33,6 +28,11 @@ from raftify_ffi import (
     command,
 )
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config, wait_settled
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT
+from support.state_machines.accounts import Accounts
+from support.state_machines.stores import KeyValue
 
 
 async def test_members_call_commands_and_queries(tmp_path: Path) -> None:

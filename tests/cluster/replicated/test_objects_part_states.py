@@ -8,10 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deploys import switched
-from harness import free_addrs, one_node, quick_config
-from helpers.replicated.objects_part_states import HallV1, TicketV1
-from polling import TIMEOUT
 
 from raftify_ffi import (
     ApplyError,
@@ -28,6 +24,10 @@ from raftify_ffi._replicated.snapshot.columns import Columns
 from raftify_ffi._replicated.snapshot.parts import PartValues
 from raftify_ffi._replicated.snapshot.read_back import ReadBack
 from raftify_ffi.testing._states import state_of_object
+from support.faults.rolling_deploys import switched
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import TIMEOUT
+from support.replicated.objects_part_states import HallV1, TicketV1
 
 
 class Item(Replicated):

@@ -8,11 +8,7 @@ import random
 from pathlib import Path
 
 import pytest
-from harness import nodes_in_one_loop
-from helpers.replicated.objects_parts import WRONG
 from msgspec import msgpack
-from parts import Account, Lock, Shelf, Shop
-from polling import TIMEOUT
 
 from raftify_ffi import (
     InvalidArgument,
@@ -23,6 +19,10 @@ from raftify_ffi import (
     query,
 )
 from raftify_ffi.testing import CheckFailed, RaftClusters, at, call, check
+from support.harness import nodes_in_one_loop
+from support.polling import TIMEOUT
+from support.replicated.objects_parts import WRONG
+from support.state_machines.classes_with_parts import Account, Lock, Shelf, Shop
 
 
 async def test_members_and_clients_call_the_parts_of_a_state(tmp_path: Path) -> None:

@@ -10,12 +10,12 @@ import os
 from typing import Any
 
 import pytest
-from generated_types import Typed, altered, any_variants, fingerprint, lossy_variants, types
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
-from machines import Replica, holder_of
 
 from raftify_ffi import InvalidArgument, Replicated
+from support.replicated.generated_types import Typed, altered, any_variants, fingerprint, lossy_variants, types
+from support.replicated.replica import Replica, holder_of
 
 _EXAMPLES = int(os.environ.get("PROPERTY_EXAMPLES", "0"))
 examples = settings(

@@ -5,10 +5,9 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 
-from harness import one_node, quick_config
-from polling import TIMEOUT
-
 from raftify_ffi import Raft, Replicated, command, query
+from support.harness import one_node, quick_config
+from support.polling import TIMEOUT
 
 
 @dataclasses.dataclass

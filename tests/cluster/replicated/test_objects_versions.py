@@ -8,9 +8,6 @@ import json
 from pathlib import Path
 
 import pytest
-from deploys import load, switched, three
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     ApplyError,
@@ -25,6 +22,9 @@ from raftify_ffi import (
     command,
     query,
 )
+from support.faults.rolling_deploys import load, switched, three
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from support.polling import TIMEOUT, until
 
 
 class Old(Replicated, name="Accounts"):

@@ -12,11 +12,6 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from cli_runner import answer, raftify_cli
-from harness import QUICK_ELECTIONS, free_addrs, peer_list, quick_config
-from helpers.replicated.releases import Load, edited
-from helpers.replicated.releases import load as load
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     ApplyError,
@@ -37,6 +32,11 @@ from raftify_ffi._replicated.machine import next_state
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._recording import recorded
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
+from support.harness import QUICK_ELECTIONS, free_addrs, peer_list, quick_config
+from support.polling import TIMEOUT, until
+from support.replicated.releases import Load, edited
+from support.replicated.releases import load as load
+from support.running.cli_runner import answer, raftify_cli
 
 PROGRAM = """
 @dataclass

@@ -9,9 +9,6 @@ from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
-from harness import free_addrs, quick_config
-from helpers.replicated.requested_format import NEXT, Changes, Plain
-from polling import TIMEOUT
 
 import raftify_ffi
 from raftify_ffi import Raft, Replicated, Timed
@@ -24,6 +21,9 @@ from raftify_ffi._replicated.formats import (
 from raftify_ffi._replicated.machine import machine
 from raftify_ffi._replicated.versions.requested_format import requested_format
 from raftify_ffi.kit import SharedState
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
+from support.replicated.requested_format import NEXT, Changes, Plain
 
 #: Behaviours that are not worth the ability to roll back, so that only some classes get them.
 OPTIONAL = (

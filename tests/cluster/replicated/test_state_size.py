@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from helpers.replicated.state_size import Cache, size_of
 
 from raftify_ffi._replicated.size import estimate
 from raftify_ffi._replicated.size.estimate import StateSize
+from support.replicated.state_size import Cache, size_of
 
 
 def test_a_busy_node_notices_that_growth_has_ended_before_it_warns(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from digest_passes import differences
-from helpers.replicated.table import EXAMPLES, TEXT, Order, Shop
-from helpers.replicated.table import small_limits as small_limits
 from hypothesis import given
 from hypothesis import strategies as st
-from machines import Replica
-from table_history import digest_of, digest_of_limits
+
+from support.compat.table_history import digest_of, digest_of_limits
+from support.replicated.digest_passes import differences
+from support.replicated.replica import Replica
+from support.replicated.table import EXAMPLES, TEXT, Order, Shop
+from support.replicated.table import small_limits as small_limits
 
 KEYS = st.tuples(st.sampled_from(["", "a", "a\0", "b"]), st.integers(-3, 3))
 ORDERS = st.builds(Order, st.floats(allow_nan=False), st.sets(TEXT, max_size=3))

@@ -6,11 +6,11 @@ from datetime import datetime
 from pathlib import Path
 
 import pytest
-from harness import one_node, quick_config
-from helpers.replicated.time_zones import Calendar
-from polling import TIMEOUT
 
 from raftify_ffi import Raft
+from support.harness import one_node, quick_config
+from support.polling import TIMEOUT
+from support.replicated.time_zones import Calendar
 
 
 @pytest.mark.smoke

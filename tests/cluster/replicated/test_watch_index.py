@@ -9,7 +9,6 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from polling import TIMEOUT, until
 
 from raftify_ffi import ApplyError, Replicated, command, kit, query
 from raftify_ffi._apply.queries import Queries
@@ -17,6 +16,7 @@ from raftify_ffi._model.call_format import name_of_call
 from raftify_ffi.kit import Leases, SharedState
 from raftify_ffi.kit._counters import Counters
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT, until
 
 
 @pytest.fixture

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from helpers.sql.sqlite_batching import Answering, done, together
-from polling import TIMEOUT
-from sqlite_clusters import rows_of, stores
-
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._sql.client.database import Database
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT
+from support.sql.batching import Answering, done, together
+from support.sql.clusters import rows_of, stores
 
 
 async def test_tasks_that_write_at_once_share_entries_and_get_their_own_answers(

@@ -5,15 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from helpers.sql.sqlite_connection_state import RECORD, WRITE, interactive
-from helpers.sql.sqlite_connection_state import db as db
-from polling import TIMEOUT
-from sqlite_clusters import stores
-from sqlite_store import Alone, opened
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT
+from support.sql.clusters import stores
+from support.sql.connection_state import RECORD, WRITE, interactive
+from support.sql.connection_state import db as db
+from support.sql.store_driver import Alone, opened
 
 
 @pytest.mark.parametrize("module", ["fts4", "fts5"])

@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import SLOW_ELECTIONS, one_node
-from polling import TIMEOUT, until
-from sqlite_clusters import connect
 
 from raftify_ffi import RaftServiceClient, Refused, cli_main
 from raftify_ffi._model.prepare import PrepareBatch
 from raftify_ffi._sql.node.pages.leader import PageLeader
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import SLOW_ELECTIONS, one_node
+from support.polling import TIMEOUT, until
+from support.sql.clusters import connect
 
 NEVER_S = 3600.0
 #: Its result differs in a replay.

@@ -13,10 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import SLOW_ELECTIONS, LoopCluster, ProcessCluster, free_addrs, one_node, quick_config, serve
-from leader_failures import Failure
-from polling import TIMEOUT, until
-from sqlite_clusters import pages_of, stores
 
 from raftify_ffi import (
     MembershipError,
@@ -35,6 +31,10 @@ from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import Database, SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import SLOW_ELECTIONS, LoopCluster, ProcessCluster, free_addrs, one_node, quick_config, serve
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT, until
+from support.sql.clusters import pages_of, stores
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
 

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from polling import TIMEOUT
-from sqlite_store import opened
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT
+from support.sql.store_driver import opened
 
 MIB = 1 << 20
 POOL = 32 * MIB

@@ -13,10 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from helpers.sql.sqlite_replay import NEVER_S, SCHEMA
-from leader_failures import Failure
-from polling import TIMEOUT, until
-from sqlite_clusters import Send, connect, intercept, rows_of, session_of
 
 from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, Refused
 from raftify_ffi._sql.client import attempts
@@ -24,6 +20,10 @@ from raftify_ffi._sql.format import Action, Request
 from raftify_ffi._sql.node import write_lock
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT, until
+from support.sql.clusters import Send, connect, intercept, rows_of, session_of
+from support.sql.replay import NEVER_S, SCHEMA
 
 STATEMENTS = [
     *["SELECT v FROM t WHERE id = {n}", "SELECT count(*), total(v) FROM t", "UPDATE t SET v = v + 1 WHERE id = {n}"],

@@ -10,17 +10,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import ProcessCluster, serve
-from leader_failures import Failure
-from locations import PROGRAMS
-from polling import TIMEOUT, eventually, until
-from processes import Process
-from sqlite_clusters import connect, session_of
 
 from raftify_ffi import RaftServiceClient, connect_blocking, dbapi
 from raftify_ffi._sql.node import write_lock
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import ProcessCluster, serve
+from support.locations import PROGRAMS
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT, eventually, until
+from support.running.processes import Process
+from support.sql.clusters import connect, session_of
 
 NEVER_S = 3600.0
 #: Its replay fails if another writer has taken its row id.

@@ -9,8 +9,6 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
-from polling import TIMEOUT
-from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.commands import join_commands, with_single_caller_flag, write_command, write_statement
@@ -18,6 +16,8 @@ from raftify_ffi._sql.format import read_answers
 from raftify_ffi._sql.legacy.statements import Statements
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT
+from support.sql.store_driver import Alone, copied, opened
 
 pytestmark = pytest.mark.usefixtures("sql_statements")
 

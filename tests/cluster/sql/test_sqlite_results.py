@@ -10,17 +10,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from helpers.sql.sqlite_results import SCHEMA, intercept_fetches
-from helpers.sql.sqlite_results import tiny_batches as tiny_batches
-from leader_failures import Failure
-from polling import TIMEOUT
-from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import RaftError, Refused
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.format import Fetch, Request
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT
+from support.sql.clusters import Send, connect, intercept, session_of
+from support.sql.results import SCHEMA, intercept_fetches
+from support.sql.results import tiny_batches as tiny_batches
 
 READS = [
     "SELECT * FROM t",

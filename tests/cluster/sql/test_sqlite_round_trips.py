@@ -6,9 +6,6 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT, until
-from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import RaftConfig, RaftTimeout, Refused
 from raftify_ffi._sql.client import attempts
@@ -18,6 +15,9 @@ from raftify_ffi._sql.node import write_lock
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.sql.clusters import Send, connect, intercept, session_of
 
 NEVER_S = 3600.0
 SCHEMA = "CREATE TABLE t (id INTEGER PRIMARY KEY, v); CREATE TABLE child (id REFERENCES t); INSERT INTO t VALUES (1, 0)"

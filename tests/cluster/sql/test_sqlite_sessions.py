@@ -8,10 +8,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from helpers.sql.sqlite_sessions import ENDLESS, connected
-from polling import TIMEOUT, until
-from sqlite_clusters import stores
-from sqlite_store import Alone, opened
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.commands import write_session_query
@@ -20,6 +16,10 @@ from raftify_ffi._sql.legacy import checkpoints
 from raftify_ffi._sql.node import queries
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT, until
+from support.sql.clusters import stores
+from support.sql.sessions import ENDLESS, connected
+from support.sql.store_driver import Alone, opened
 
 
 async def test_a_lost_snapshot_is_replaced_only_while_the_data_is_unchanged(

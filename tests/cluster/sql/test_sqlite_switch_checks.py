@@ -12,11 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import raftify_cli
-from harness import LoopCluster
-from polling import TIMEOUT, until
-from sqlite_clusters import pages_of
-from sqlite_store import opened
 
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._capacity.plan import AMPLE_PLAN, DiskPlan
@@ -25,6 +20,11 @@ from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi._sql.node_store import SqlNodeStore
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import Node, RaftClusters
+from support.harness import LoopCluster
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
+from support.sql.clusters import pages_of
+from support.sql.store_driver import opened
 
 REQUEST_PAGES = SqlNodeStore._request_pages
 USERS = [

@@ -9,10 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, quick_config
-from lossy_link import Counter, LossyWay, behind_a_lossy_way
 from msgspec import msgpack
-from polling import until
 
 from raftify_ffi import Applied, CorruptData, Raft, RaftServiceClient, Refused
 from raftify_ffi._apply.byte_store import ByteStore
@@ -20,6 +17,9 @@ from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._model.prepare import Fragment, PrepareBatch, Verdict
 from raftify_ffi._model.store_interface import Store
 from raftify_ffi.testing._recording import Recording, recorded
+from support.faults.lossy_link import Counter, LossyWay, behind_a_lossy_way
+from support.harness import free_addrs, quick_config
+from support.polling import until
 
 FRAGMENT_FORMAT = 3
 

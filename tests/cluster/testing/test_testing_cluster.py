@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from accounts import Accounts
-from polling import TIMEOUT
-from stores import AsyncKeyValue, KeyValue, Rows
 
 from raftify_ffi import InvalidArgument, InvalidConfig, NoLeader, RaftServiceClient, Role
 from raftify_ffi.testing import Cluster, RaftClusters
+from support.polling import TIMEOUT
+from support.state_machines.accounts import Accounts
+from support.state_machines.stores import AsyncKeyValue, KeyValue, Rows
 
 
 async def test_a_leader_that_is_cut_off_commits_nothing_and_follows_afterwards(raft_cluster: RaftClusters) -> None:

@@ -7,10 +7,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from polling import TIMEOUT
-
 from raftify_ffi import Config, Raft, Status
 from raftify_ffi.testing import Cluster, Node
+from support.polling import TIMEOUT
 
 from . import reports
 from .profile import quick_config

@@ -10,10 +10,11 @@ from collections.abc import Generator, Iterator, Sequence
 from dataclasses import dataclass
 from weakref import WeakKeyDictionary
 
-import processes
 import pytest
-from polling import TIMEOUT
-from processes import Process
+
+from support.polling import TIMEOUT
+from support.running import processes
+from support.running.processes import Process
 
 from . import reports
 

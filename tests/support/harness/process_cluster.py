@@ -7,10 +7,9 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
-from polling import TIMEOUT
-from processes import Process
-
 from raftify_ffi import BlockingClient, RaftError, Status, TlsConfig
+from support.polling import TIMEOUT
+from support.running.processes import Process
 
 from . import remote, reports
 from .profile import free_addrs, url_of

@@ -9,9 +9,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from polling import TIMEOUT
-
 from raftify_ffi import Config, RaftConfig, testing
+from support.polling import TIMEOUT
 
 DEADLINES = dict.fromkeys(["request_timeout", "conf_change_request_timeout", "hung_write", "hung_program"], TIMEOUT)
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import child_environment
-from locations import PROGRAMS
-from processes import CLI
+from support.locations import PROGRAMS
+from support.running import child_environment
+from support.running.processes import CLI
 
 from .profile import process_settings
 

@@ -7,10 +7,9 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from pathlib import Path
 from typing import Any
 
-from polling import TIMEOUT, until
-
 from raftify_ffi import Raft
 from raftify_ffi._legacy.messages import Message, MessageType
+from support.polling import TIMEOUT, until
 
 from . import reports
 from .loop import wait_settled

@@ -6,10 +6,9 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 
-from polling import TIMEOUT
-
 from raftify_ffi import BlockingClient, RaftError, Role, Status, TlsConfig, connect_blocking
 from raftify_ffi._legacy.messages import Message, MessageType
+from support.polling import TIMEOUT
 
 from .profile import url_of
 from .settled import Settling, unconnected

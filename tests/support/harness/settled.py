@@ -8,9 +8,8 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from polling import TIMEOUT
-
 from raftify_ffi import Role, Status
+from support.polling import TIMEOUT
 
 
 class Settling:

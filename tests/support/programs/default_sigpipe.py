@@ -12,10 +12,9 @@ import signal
 import sys
 from pathlib import Path
 
-from harness import free_addrs, quick_config
-from stores import KeyValue
-
 from raftify_ffi import Raft, RaftError
+from support.harness import free_addrs, quick_config
+from support.state_machines.stores import KeyValue
 
 CLUSTERS = 10
 

@@ -16,12 +16,11 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parents[1]))
-
-from machines import Replica
+sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from raftify_ffi import command
 from raftify_ffi.kit import SharedState
+from support.replicated.replica import Replica
 
 
 class Colour(enum.Enum):

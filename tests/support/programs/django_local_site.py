@@ -10,7 +10,8 @@ from django.core.wsgi import get_wsgi_application
 from django.db import connection
 from django.http import HttpResponse, StreamingHttpResponse
 from django.urls import path
-from local_reads import barriers_of_three_queries, exact_barriers
+
+from support.sql.local_read_checks import barriers_of_three_queries, exact_barriers
 
 DATABASE = {"ENGINE": "raftify_ffi.contrib.django.db", "NAME": os.environ["DATABASE_URL"]}
 settings.configure(ALLOWED_HOSTS=["127.0.0.1"], DATABASES={"default": DATABASE}, ROOT_URLCONF=__name__)

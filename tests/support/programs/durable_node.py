@@ -15,9 +15,8 @@ import sqlite3
 import sys
 from pathlib import Path
 
-from harness import quick_config
-
 from raftify_ffi import Applied, Raft
+from support.harness import quick_config
 
 COMMIT_EVERY = 7
 

@@ -11,11 +11,10 @@ import signal
 import sys
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parents[1]))
-
-from evolving_shop import release
+sys.path.append(str(Path(__file__).parents[2]))
 
 from raftify_ffi import Config, Raft
+from support.state_machines.evolving_shop import release
 
 
 async def main() -> None:

@@ -1,4 +1,4 @@
-"""One member, driven by a test through lines of JSON: `members.py` is the other end.
+"""One member, driven by a test through lines of JSON: `support/faults/driven_nodes.py` is the other end.
 
     fault_node.py ID PEERS SETTINGS '{"addr":…, "store":{…}, "join":[OWN_ADDR, PEER_ADDR]}'
 
@@ -16,11 +16,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import stores
-from history import look_on, write_on
-
 from raftify_ffi import Config, Raft, RaftError
 from raftify_ffi._model.events import EventHub
+from support.faults.history import look_on, write_on
+from support.state_machines import stores
 
 SPEC: dict[str, Any] = json.loads(sys.argv[4])
 

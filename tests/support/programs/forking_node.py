@@ -11,10 +11,9 @@ import sys
 import time
 from pathlib import Path
 
-from harness import quick_config
-from stores import KeyValue
-
 from raftify_ffi import Raft
+from support.harness import quick_config
+from support.state_machines.stores import KeyValue
 
 
 async def main() -> None:

@@ -31,9 +31,9 @@ if WHEN != "nothing":
     monkey.patch_all()
 
 import gevent  # noqa: E402
-from polling import eventually  # noqa: E402
 
 from raftify_ffi._client.loop_thread import _living  # noqa: E402
+from support.polling import eventually  # noqa: E402
 
 PATIENCE_S = 60
 TABLE = f"gevent_{uuid.uuid4().hex}"
@@ -221,7 +221,7 @@ def busy_greenlet():
 
 def outage():
     """The circuit breaker resolves names and connects on the client's thread, and logs in a greenlet."""
-    from processes import free_ports
+    from support.running.processes import free_ports
 
     hubs, handler = [], logging.Handler(logging.WARNING)
     handler.emit = lambda _: hubs.append(gevent.get_hub())
@@ -310,9 +310,8 @@ def node():
     """A node's threads are greenlets, which must leave the signals of the process alone."""
     import asyncio
 
-    from processes import free_ports
-
     from raftify_ffi import run
+    from support.running.processes import free_ports
 
     async def use_and_stop(raft):
         assert await kit.SqliteStore.on(raft).query("SELECT 1") == [(1,)]

@@ -15,9 +15,8 @@ import sys
 import time
 from contextlib import closing, suppress
 
-from local_reads import MAX_BARRIER_AGE_S, MISTAKES, SELECT, WRITER, Read, Write
-
 from raftify_ffi import ClusterMismatch, RaftError, dbapi, kit
+from support.sql.local_read_checks import MAX_BARRIER_AGE_S, MISTAKES, SELECT, WRITER, Read, Write
 
 INCREMENT = "UPDATE counter SET value = value + 1 RETURNING value"
 

@@ -24,13 +24,13 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from celery.contrib.testing.worker import start_worker
 from django.conf import settings
 from django.core.cache import cache, caches
-from polling import TIMEOUT, eventually
-from released import load, typed
 
 import raftify_ffi.contrib.limits  # noqa: F401 (registers the URL scheme)
 from raftify_ffi import kit
 from raftify_ffi.contrib.apscheduler import RaftifyJobStore
 from raftify_ffi.contrib.celery import Scheduler
+from support.compat.released import load, typed
+from support.polling import TIMEOUT, eventually
 
 URL, DATABASE_URL = sys.argv[1], next(iter(sys.argv[2:]), None)
 FAR = datetime(2055, 1, 2, 3, 4, 5, tzinfo=timezone.utc)

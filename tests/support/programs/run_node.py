@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 import sys
 
-from harness import quick_config
-
 from raftify_ffi import Raft, Replicated, command, run
+from support.harness import quick_config
 
 
 class Counter(Replicated):

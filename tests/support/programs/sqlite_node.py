@@ -12,10 +12,9 @@ import sys
 from contextlib import closing, suppress
 from pathlib import Path
 
-from harness import quick_config
-
 from raftify_ffi import Raft
 from raftify_ffi.kit import SqliteStore
+from support.harness import quick_config
 
 
 async def main() -> None:

@@ -12,10 +12,9 @@ import os
 import sys
 from pathlib import Path
 
-from harness import quick_config
-from stores import KeyValue
-
 from raftify_ffi import Raft, RaftError
+from support.harness import quick_config
+from support.state_machines.stores import KeyValue
 
 
 async def write(raft: Raft[KeyValue], writer: int) -> None:

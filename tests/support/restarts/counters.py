@@ -9,9 +9,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 from typing import Any
 
-from polling import TIMEOUT, eventually
-
 from raftify_ffi import connect_blocking
+from support.polling import TIMEOUT, eventually
 
 from .nodes import LocalNode, Node
 

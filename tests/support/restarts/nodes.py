@@ -10,10 +10,10 @@ from collections.abc import Callable
 from subprocess import CompletedProcess
 from typing import Any
 
-from cli_runner import raftify_cli
-from doc_examples import Workspace
-from namespaces import Container
-from processes import Process
+from support.infrastructure.namespaces import Container
+from support.running.cli_runner import raftify_cli
+from support.running.doc_examples import Workspace
+from support.running.processes import Process
 
 
 class Node(ABC):

@@ -9,10 +9,10 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from doc_examples import Workspace, blocks
-from locations import ROOT
-from polling import TIMEOUT
-from processes import free_ports
+from support.locations import ROOT
+from support.polling import TIMEOUT
+from support.running.doc_examples import Workspace, blocks
+from support.running.processes import free_ports
 
 from .nodes import LocalNode
 from .scenario import Increment, stop, wait_formed

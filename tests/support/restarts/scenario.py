@@ -7,9 +7,8 @@ import signal
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from polling import eventually
-
 from raftify_ffi import Config
+from support.polling import eventually
 
 from .nodes import Node
 

@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from harness import one_node, quick_config
-from stores import KeyValue
 
 from raftify_ffi import Closed, Raft
+from support.harness import one_node, quick_config
+from support.state_machines.stores import KeyValue
 
 TOO_LARGE = """
 import asyncio, gc, resource, sys

@@ -12,15 +12,15 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
-from certificates import Authority
-from cli_runner import answer, raftify_cli
-from helpers.archive.archive_destinations import s3_server as s3_server
-from helpers.archive.archive_destinations import s3_url as s3_url
-from stores import KeyValue
 
 from raftify_ffi import InvalidConfig, StorageError
 from raftify_ffi._archive.catalog import open_destination
 from raftify_ffi._archive.destination import Patient
+from support.archive.destinations import s3_server as s3_server
+from support.archive.destinations import s3_url as s3_url
+from support.infrastructure.certificates import Authority
+from support.running.cli_runner import answer, raftify_cli
+from support.state_machines.stores import KeyValue
 
 pytestmark = pytest.mark.xdist_group("archive_destinations")
 

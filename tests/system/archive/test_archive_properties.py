@@ -13,18 +13,18 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from archive_workloads import Kit, Notes, Sql, VersionedClass, Workload, Write, draw_write
-from cli_runner import answer, failure
-from harness import LoopCluster, quick_config
-from polling import TIMEOUT, until
-from processes import Process
-from restored_nodes import archive_cli, restored_node
 
 from raftify_ffi import Closed, LeadershipLost, Raft, RaftError, RaftTimeout
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.cli._times import Time, utc_text
 from raftify_ffi.testing import free_ports
+from support.archive.restored_nodes import archive_cli, restored_node
+from support.archive.workloads import Kit, Notes, Sql, VersionedClass, Workload, Write, draw_write
+from support.harness import LoopCluster, quick_config
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import answer, failure
+from support.running.processes import Process
 
 pytestmark = pytest.mark.deep
 

@@ -16,19 +16,19 @@ from contextlib import closing, suppress
 from itertools import count
 
 import pytest
-from cli_runner import answer, raftify_cli
-from harness import free_addrs
-from locations import PROGRAMS
-from polling import TIMEOUT, until
-from processes import Process
-from restored_nodes import archive_cli
-from skips import need
 
 from raftify_ffi import DiskFull, RaftServiceClient, StorageError, kit
 from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.directory import Directory
 from raftify_ffi._archive.layout import CLOCK_TOLERANCE_US
 from raftify_ffi._util.cancel_scope import cancel_all
+from support.archive.restored_nodes import archive_cli
+from support.harness import free_addrs
+from support.locations import PROGRAMS
+from support.plugins.skips import need
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import answer, raftify_cli
+from support.running.processes import Process
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="a C program sets the node's clock")
 

@@ -2,11 +2,10 @@
 
 import sys
 
-from harness import free_addrs, quick_config
-from processes import Process
-from stores import KeyValue
-
 from raftify_ffi import Raft
+from support.harness import free_addrs, quick_config
+from support.running.processes import Process
+from support.state_machines.stores import KeyValue
 
 
 def test_the_command_waits_for_a_node_that_starts_after_it(tmp_path):

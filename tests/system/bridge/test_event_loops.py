@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from scripts import run_program
-from stores import KeyValue
 
 from raftify_ffi import Raft
 from raftify_ffi._bridge import registry
+from support.harness import free_addrs, one_node, quick_config
+from support.running.scripts import run_program
+from support.state_machines.stores import KeyValue
 
 pytestmark = pytest.mark.smoke
 

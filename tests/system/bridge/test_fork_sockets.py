@@ -10,10 +10,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from locations import PROGRAMS
-from polling import TIMEOUT
-from processes import Process, free_ports
+
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.processes import Process, free_ports
 
 PROGRAM = PROGRAMS / "forking_node.py"
 

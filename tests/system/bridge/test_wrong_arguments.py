@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from locations import PROGRAMS, ROOT
-from processes import free_ports, run_command
+from support.locations import PROGRAMS, ROOT
+from support.running.processes import free_ports, run_command
 
 
 def test_every_function_of_the_header_refuses_each_wrong_pointer(tmp_path: Path) -> None:

@@ -7,12 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cli_runner import raftify_cli
-from harness import nodes_in_one_loop
-from stores import KeyValue
-from terminals import in_terminal
-
 from raftify_ffi import RaftServiceClient, TlsConfig
+from support.harness import nodes_in_one_loop
+from support.running.cli_runner import raftify_cli
+from support.running.terminals import in_terminal
+from support.state_machines.stores import KeyValue
 
 
 def tls_init(directory: Path, *hosts: str, output: str = "json") -> subprocess.CompletedProcess[str]:

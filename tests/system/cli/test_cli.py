@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import answer, failure, raftify_cli
-from helpers.cli.cli import DECODER
-from processes import Process, free_ports, run_command
 
 import raftify_ffi
 from raftify_ffi import cli
 from raftify_ffi.cli._exit import ExitCode
+from support.client.cli import DECODER
+from support.running.cli_runner import answer, failure, raftify_cli
+from support.running.processes import Process, free_ports, run_command
 
 NODE = """
 import asyncio, json, sys

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from processes import CLI
 
 from raftify_ffi import kit
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.testing import RaftClusters
+from support.running.processes import CLI
 
 
 @pytest.fixture(autouse=True)

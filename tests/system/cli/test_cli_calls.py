@@ -8,16 +8,15 @@ import subprocess
 import sys
 from pathlib import Path
 
-from child_environment import environment
-from cli_runner import answer, failure, raftify_cli
-from helpers.cli.cli_calls import Bank
-from leader_failures import Failure
-from polling import TIMEOUT
-from processes import Process
-from stores import KeyValue
-
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.testing import RaftClusters
+from support.client.cli_calls import Bank
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.cli_runner import answer, failure, raftify_cli
+from support.running.processes import Process
+from support.state_machines.stores import KeyValue
 
 
 async def test_a_command_is_called_by_its_name(tmp_path: Path, raft_cluster: RaftClusters) -> None:

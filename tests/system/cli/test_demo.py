@@ -17,16 +17,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from browser import Browser, open_browser
-from cli_runner import raftify_cli
-from polling import TIMEOUT
-from processes import Process, free_ports, run_command
 
 from raftify_ffi.demo._chaos import Chaos
 from raftify_ffi.demo._cluster import Cluster
 from raftify_ffi.demo._view import View
 from raftify_ffi.demo._web import WebServer
 from raftify_ffi.demo._writer import Writer
+from support.infrastructure.browser import Browser, open_browser
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
+from support.running.processes import Process, free_ports, run_command
 
 CLI = [sys.executable, "-m", "raftify_ffi.cli", "demo"]
 Frame = dict[str, Any]

@@ -10,16 +10,16 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from harness import ProcessCluster, serve
-from leader_failures import Failure
-from polling import TIMEOUT
-from processes import CLI, Process, free_ports, run_command
 
 from raftify_ffi import connect_blocking
 from raftify_ffi.cli import _serve
 from raftify_ffi.kit import Leases
 from raftify_ffi.kit._leases.state import ANY
+from support.harness import ProcessCluster, serve
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
+from support.running.processes import CLI, Process, free_ports, run_command
 
 ENVIRONMENT: Mapping[str, str] = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
 

@@ -3,10 +3,9 @@
 import asyncio
 import subprocess
 
-from helpers.cli.kit_cli_coordination import cli as cli
-from helpers.cli.kit_cli_coordination import url as url
-
 from raftify_ffi import kit
+from support.client.kit_cli_coordination import cli as cli
+from support.client.kit_cli_coordination import url as url
 
 
 async def test_the_hint_for_the_next_page_can_be_pasted_into_a_shell(url, cli):

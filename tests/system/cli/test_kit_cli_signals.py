@@ -7,11 +7,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness import ProcessCluster, serve
-from polling import TIMEOUT
-from processes import CLI, Process
 
 from raftify_ffi import kit
+from support.harness import ProcessCluster, serve
+from support.polling import TIMEOUT
+from support.running.processes import CLI, Process
 
 #: Prints each signal, and exits with the code in its argument once the file `finish` exists.
 PROGRAM = """

@@ -16,16 +16,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from doc_examples import Workspace, blocks_of, three_in, workspace_in
-from harness import nodes_in_one_loop, one_node, wait_settled
-from monitoring import wait_for_status
-from polling import TIMEOUT
-from processes import Process, free_ports, run_command
-from skips import need
-from stores import KeyValue
-from terminals import in_terminal
 
 from raftify_ffi.cli._exit import ExitCode
+from support.harness import nodes_in_one_loop, one_node, wait_settled
+from support.node.monitoring_requests import wait_for_status
+from support.plugins.skips import need
+from support.polling import TIMEOUT
+from support.running.doc_examples import Workspace, blocks_of, three_in, workspace_in
+from support.running.processes import Process, free_ports, run_command
+from support.running.terminals import in_terminal
+from support.state_machines.stores import KeyValue
 
 PAGE = {
     block.directive: block.text

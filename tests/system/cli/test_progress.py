@@ -9,12 +9,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from terminals import in_terminal
 
 from raftify_ffi import kit
 from raftify_ffi.cli import _progress
 from raftify_ffi.cli._app import execute
 from raftify_ffi.testing import RaftClusters
+from support.running.terminals import in_terminal
 
 
 async def test_progress_goes_to_a_terminal_and_on_request_to_a_pipe(

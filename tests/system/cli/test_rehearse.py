@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from cli_runner import raftify_cli
-from harness import LoopCluster
-from lossy_link import Counter, behind_a_lossy_way
-from modules import module_of
 
 from raftify_ffi.testing._recording import recorded
+from support.faults.lossy_link import Counter, behind_a_lossy_way
+from support.harness import LoopCluster
+from support.running.cli_runner import raftify_cli
+from support.running.source_modules import module_of
 
 BANK = """
 from raftify_ffi import Refused, Replicated, command

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import answer, raftify_cli
-from harness import free_addrs, quick_config
-from helpers.replicated.releases import Load
-from helpers.replicated.releases import load as load
 
 from raftify_ffi import Raft, WrongDirectory
+from support.harness import free_addrs, quick_config
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
+from support.running.cli_runner import answer, raftify_cli
 
 PROGRAM = """
 class Counter(Replicated, version=1):

@@ -7,11 +7,11 @@ import signal
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from polling import TIMEOUT, eventually
-from processes import CLI, Process, free_ports, run_command
 
 from raftify_ffi.cli._app import execute
+from support.polling import TIMEOUT, eventually
+from support.running.child_environment import environment
+from support.running.processes import CLI, Process, free_ports, run_command
 
 
 @pytest.fixture(autouse=True)

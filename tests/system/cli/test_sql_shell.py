@@ -21,15 +21,15 @@ from pathlib import Path
 from typing import BinaryIO
 
 import pytest
-from dbapi_helpers import drop_all
-from harness import ProcessCluster, free_addrs, one_node, serve
-from processes import CLI
-from skips import need
-from terminals import in_terminal
 
 from raftify_ffi import dbapi, kit
 from raftify_ffi.cli import _app, _sql_dumps
 from raftify_ffi.cli._exit import ExitCode
+from support.harness import ProcessCluster, free_addrs, one_node, serve
+from support.plugins.skips import need
+from support.running.processes import CLI
+from support.running.terminals import in_terminal
+from support.sql.dbapi_connections import drop_all
 
 pytestmark = pytest.mark.xdist_group("sql_shell")
 

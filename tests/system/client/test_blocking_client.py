@@ -14,15 +14,15 @@ import textwrap
 from pathlib import Path
 
 import pytest
-from blocking_accounts import Accounts
-from child_environment import environment
-from doc_examples import blocks, three_in, workspace_in
-from harness import free_addrs
-from locations import ROOT
-from polling import TIMEOUT
-from processes import Process, run_command
 
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs
+from support.locations import ROOT
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.doc_examples import blocks, three_in, workspace_in
+from support.running.processes import Process, run_command
+from support.state_machines.blocking_accounts import Accounts
 
 
 class Program:
@@ -32,7 +32,7 @@ class Program:
         head = f"""
             import os, signal, sys, threading, time
             from raftify_ffi import RaftError, connect_blocking
-            from blocking_accounts import Accounts
+            from support.state_machines.blocking_accounts import Accounts
             ADDRS = {list(addrs.values())!r}
         """
         self.directory = directory

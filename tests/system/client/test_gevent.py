@@ -7,11 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from locations import SUPPORT
-from processes import run_command
 
 from raftify_ffi import kit
+from support.locations import PROGRAMS
+from support.running.child_environment import environment
+from support.running.processes import run_command
 
 pytest.importorskip("gevent")
 pytestmark = pytest.mark.hangs_after(600)
@@ -22,7 +22,7 @@ Run = Callable[..., str]
 @pytest.fixture
 def run(tmp_path: Path, kit_url: str, sql_addr: str) -> Run:
     def run_case(case: str, before_patching: str = "nothing", **variables: str) -> str:
-        program = SUPPORT / "programs" / "gevent_client.py"
+        program = PROGRAMS / "gevent_client.py"
         command = [sys.executable, str(program), case, kit_url, f"raftify://{sql_addr}", before_patching]
         done = run_command(command, tmp_path, {**environment(), **variables}, 300)
         assert (done.returncode, done.stderr, done.stdout.splitlines()[-1:]) == (0, "", ["done"]), done.stderr

@@ -3,7 +3,8 @@
 import sys
 
 import pytest
-from processes import run_command
+
+from support.running.processes import run_command
 
 pytestmark = pytest.mark.smoke
 

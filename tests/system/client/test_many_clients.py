@@ -10,8 +10,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from locations import ROOT
-from skips import need
+
+from support.locations import ROOT
+from support.plugins.skips import need
 
 BENCHES = ROOT / "benches"
 MEASURE = "import json; from stress.clients import measure; print(json.dumps(measure(40, 16, 10, 3)))"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from deadlines import times_out
-from leader_failures import Failure
-from members import cluster_of
 
 from raftify_ffi import RaftError, RaftServiceClient
+from support.faults.driven_nodes import cluster_of
+from support.plugins.deadlines import times_out
+from support.plugins.leader_failures import Failure
 
 #: The tests would end long before this deadline.
 LONG = 3600.0

@@ -8,10 +8,10 @@ import random
 from pathlib import Path
 
 import pytest
-from history import DONE, write_on
-from members import cluster_of
 
 from raftify_ffi import RaftServiceClient
+from support.faults.driven_nodes import cluster_of
+from support.faults.history import DONE, write_on
 
 
 @pytest.mark.parametrize("seed", [0])

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import nodes_at
-from polling import TIMEOUT
-from recorded_library import Library, Tally
-from released import load, recorded, restore, serving, typed, unpacked
 
 from raftify_ffi import RaftServiceClient, RaftTimeout, kit
+from support.compat.recorded_library import Library, Tally
+from support.compat.released import load, recorded, restore, serving, typed, unpacked
+from support.harness import nodes_at
+from support.polling import TIMEOUT
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 

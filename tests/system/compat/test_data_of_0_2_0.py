@@ -13,13 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from child_environment import environment
-from harness import ProcessCluster, script
-from locations import PROGRAMS
-from polling import TIMEOUT
-from processes import run_command
-from programs.recorded_shop import Sale, Shop
-from recorded_checks_0_2_0 import (
+
+from raftify_ffi import BlockingClient, kit
+from support.compat.recorded_checks_0_2_0 import (
     PORTS,
     QUOTA_BYTES,
     assert_three_equal_states,
@@ -28,9 +24,13 @@ from recorded_checks_0_2_0 import (
     connected,
     fields,
 )
-from released import load, recorded, restore, serving, typed, unpacked
-
-from raftify_ffi import BlockingClient, kit
+from support.compat.released import load, recorded, restore, serving, typed, unpacked
+from support.harness import ProcessCluster, script
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT
+from support.programs.recorded_shop import Sale, Shop
+from support.running.child_environment import environment
+from support.running.processes import run_command
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 

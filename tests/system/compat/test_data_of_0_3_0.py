@@ -6,16 +6,16 @@ import sys
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from locations import PROGRAMS
-from polling import TIMEOUT
-from processes import run_command
-from recorded_checks_0_3_0 import PEERS
-from recorded_checks_0_3_0 import data as data
-from recorded_checks_0_3_0 import ports as ports
-from released import running_in_thread
 
 from raftify_ffi import kit
+from support.compat.recorded_checks_0_3_0 import PEERS
+from support.compat.recorded_checks_0_3_0 import data as data
+from support.compat.recorded_checks_0_3_0 import ports as ports
+from support.compat.released import running_in_thread
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.processes import run_command
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 

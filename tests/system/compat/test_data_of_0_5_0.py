@@ -3,12 +3,12 @@
 import sys
 
 import pytest
-from polling import TIMEOUT
-from processes import run_command
-from recorded_checks_0_2_0 import connected
-from released import load, recorded, running_in_thread
 
 from raftify_ffi import kit
+from support.compat.recorded_checks_0_2_0 import connected
+from support.compat.released import load, recorded, running_in_thread
+from support.polling import TIMEOUT
+from support.running.processes import run_command
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 

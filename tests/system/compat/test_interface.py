@@ -8,13 +8,13 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import interface
 import pytest
-from interface import changes
-from locations import PROGRAMS, ROOT
-from processes import free_ports, run_command
 
 from raftify_ffi._ffi.library import library_path
+from support.compat import interface
+from support.compat.interface import changes
+from support.locations import PROGRAMS, ROOT
+from support.running.processes import free_ports, run_command
 
 RECORDED = sorted(file.stem for file in interface.RECORDED.glob("*.txt"))
 #: Release 0.3.0 gave `TimerInfo` a tenth field. Its programs unpack ten, so that cannot be undone.

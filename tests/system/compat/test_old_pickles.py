@@ -4,7 +4,8 @@ import subprocess
 import sys
 
 import pytest
-from locations import DATA
+
+from support.locations import DATA
 
 pytestmark = pytest.mark.smoke
 

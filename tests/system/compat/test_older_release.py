@@ -16,17 +16,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from child_environment import environment
-from harness import ProcessCluster, Program, free_addrs, script, serve
-from leader_failures import Failure
-from locations import PROGRAMS
-from older_releases import older_environment
-from polling import TIMEOUT
-from processes import Process, run_command
 
 from raftify_ffi import InvalidArgument, MembershipError, connect_blocking, kit
 from raftify_ffi._replicated.formats import SQL_FORMAT
 from raftify_ffi._replicated.versions.requested_format import requested_format
+from support.compat.older_releases import older_environment
+from support.harness import ProcessCluster, Program, free_addrs, script, serve
+from support.locations import PROGRAMS
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.processes import Process, run_command
 
 #: The newest library format of each release that has the kit and SQL.
 LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2, "57dec56": 3, "9f031a1": 4, "8c29328": 5, "52cb4bf": 6}

@@ -6,13 +6,13 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from evolving_shop import EXTRA, release
-from harness import ProcessCluster, ProcessNode, Program, script
-from older_releases import older_environment
-from polling import TIMEOUT, eventually
 
 from raftify_ffi import MembershipError
+from support.compat.older_releases import older_environment
+from support.harness import ProcessCluster, ProcessNode, Program, script
+from support.polling import TIMEOUT, eventually
+from support.running.child_environment import environment
+from support.state_machines.evolving_shop import EXTRA, release
 
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 NEW = release(2)

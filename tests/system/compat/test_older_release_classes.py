@@ -6,13 +6,13 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from harness import ProcessCluster, Program, script
-from older_releases import older_environment
-from polling import TIMEOUT, eventually
-from programs.bell_node import Rope, Size, bell_class
 
 from raftify_ffi import MembershipError
+from support.compat.older_releases import older_environment
+from support.harness import ProcessCluster, Program, script
+from support.polling import TIMEOUT, eventually
+from support.programs.bell_node import Rope, Size, bell_class
+from support.running.child_environment import environment
 
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 Bell = bell_class(2)

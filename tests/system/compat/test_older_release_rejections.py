@@ -3,10 +3,11 @@
 import sys
 
 import pytest
-from child_environment import environment
-from harness import free_addrs
-from older_releases import older_environment
-from processes import run_command
+
+from support.compat.older_releases import older_environment
+from support.harness import free_addrs
+from support.running.child_environment import environment
+from support.running.processes import run_command
 
 RELEASE = "8c29328"
 pytestmark = pytest.mark.deep

@@ -1,8 +1,9 @@
 """Planned restarts in a cluster whose nodes move between an earlier release and this one."""
 
 import pytest
-from older_releases import older_environment
-from planned_restarts import check_planned_restarts
+
+from support.compat.older_releases import older_environment
+from support.faults.planned_restarts import check_planned_restarts
 
 pytestmark = pytest.mark.deep
 

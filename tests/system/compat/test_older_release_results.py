@@ -8,17 +8,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from child_environment import environment
-from harness import ProcessCluster, free_addrs, serve
-from locations import PROGRAMS
-from older_releases import older_environment
-from processes import run_command
-from sqlite_clusters import connect, session_of
 
 from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.format import read_fetch, read_request
 from raftify_ffi.kit import SqliteStore
+from support.compat.older_releases import older_environment
+from support.harness import ProcessCluster, free_addrs, serve
+from support.locations import PROGRAMS
+from support.running.child_environment import environment
+from support.running.processes import run_command
+from support.sql.clusters import connect, session_of
 
 RELEASE = "57dec56"
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 50) SELECT i FROM n"

@@ -15,14 +15,14 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from harness import free_addrs
-from locations import ROOT
-from polling import TIMEOUT
-from processes import Process, free_ports
 
 import raftify_ffi
 from raftify_ffi import WrongDirectory, compat
+from support.harness import free_addrs
+from support.locations import ROOT
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
+from support.running.processes import Process, free_ports
 
 PAGE = (ROOT / "docs" / "guides" / "raftify-py.md").read_text(encoding="utf-8")
 RECORDED = ROOT / "tests" / "data" / "raftify-py"

@@ -9,8 +9,9 @@ import logging
 from pathlib import Path
 
 import pytest
-from harness import nodes_in_one_loop, wait_settled
-from locations import PROGRAMS, ROOT
+
+from support.harness import nodes_in_one_loop, wait_settled
+from support.locations import PROGRAMS, ROOT
 
 PYTHON = ROOT / "benches" / "out" / "peers" / "raftify" / "bin" / "python"
 PROGRAM = PROGRAMS / "raftify_py_client.py"

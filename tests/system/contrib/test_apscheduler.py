@@ -11,21 +11,21 @@ from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta, timezone
 
 import pytest
-import scheduled_jobs
 from apscheduler.events import EVENT_JOB_SUBMITTED
 from apscheduler.jobstores.base import ConflictingIdError, JobLookupError
 from apscheduler.jobstores.memory import MemoryJobStore
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
-from blocking_clients import no_clients_left
-from harness import ProcessCluster, serve
-from polling import TIMEOUT, eventually
-from processes import Process
 
 from raftify_ffi.contrib.apscheduler import RaftifyJobStore
+from support.client.blocking_clients import no_clients_left
+from support.harness import ProcessCluster, serve
+from support.polling import TIMEOUT, eventually
+from support.programs import scheduled_jobs
+from support.running.processes import Process
 
 pytestmark = [pytest.mark.xdist_group("apscheduler"), pytest.mark.hangs_after(600)]
-CALL = "scheduled_jobs:call"
+CALL = "support.programs.scheduled_jobs:call"
 DAY = timedelta(days=1)
 
 
@@ -188,7 +188,7 @@ def test_modifying_a_job_that_has_just_run_does_not_repeat_the_run(url, schedule
 def test_a_job_whose_code_is_missing_is_skipped_but_kept(url, schedulers, monkeypatch):
     admin = schedulers.start(url, paused=True)
     monkeypatch.setattr(scheduled_jobs, "newer", scheduled_jobs.call, raising=False)
-    admin.add_job("scheduled_jobs:newer", args=["nothing"], id="newer")
+    admin.add_job("support.programs.scheduled_jobs:newer", args=["nothing"], id="newer")
     monkeypatch.undo()
     older = schedulers.start(url)
     schedulers.assert_nothing_else_runs(admin)
@@ -206,7 +206,7 @@ def test_a_standby_replaces_a_suspended_scheduler_which_is_then_fenced(url, sche
     add_daily(admin, "report", first + DAY)
     admin.modify_job("stop", coalesce=True)
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
-    with Process([sys.executable, "-m", "scheduled_jobs", url], tmp_path, environment) as old:
+    with Process([sys.executable, "-m", "support.programs.scheduled_jobs", url], tmp_path, environment) as old:
         old.wait_for_line("stopping")  # it has read both jobs, and has not recorded the first
         if fate == "killed":
             old.kill()

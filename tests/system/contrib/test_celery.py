@@ -20,12 +20,12 @@ from celery import states
 from celery.exceptions import ImproperlyConfigured
 from celery.exceptions import TimeoutError as ResultTimeout
 from celery.schedules import crontab
-from celery_workers import CeleryCluster, app_for
-from polling import TIMEOUT, eventually
 
 from raftify_ffi import InvalidConfig, kit
 from raftify_ffi.contrib.celery import Scheduler
 from raftify_ffi.contrib.celery._chords import Chord
+from support.kit.celery_workers import CeleryCluster, app_for
+from support.polling import TIMEOUT, eventually
 
 pytestmark = pytest.mark.xdist_group("celery")
 SEEDS = range(3)

@@ -5,7 +5,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from locations import ROOT
+
+from support.locations import ROOT
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="django-celery-beat would pin Django to an older version")

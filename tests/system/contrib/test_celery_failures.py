@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from celery import chord
 from celery.exceptions import BackendGetMetaError
-from celery_workers import CeleryCluster, app_for
 from kombu.exceptions import OperationalError
-from leader_failures import Failure
-from polling import TIMEOUT, eventually
 
 from raftify_ffi import kit
+from support.kit.celery_workers import CeleryCluster, app_for
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT, eventually
 
 pytestmark = pytest.mark.hangs_after(600)
 LEASE_S = 5

@@ -6,13 +6,13 @@ import signal
 from pathlib import Path
 
 import pytest
-from celery_workers import CeleryCluster, app_for
-from cli_runner import raftify_cli
-from harness import ProcessCluster, serve
-from older_releases import CLI_IN_FORMAT_2
-from polling import TIMEOUT, eventually
 
 from raftify_ffi import kit
+from support.compat.older_releases import CLI_IN_FORMAT_2
+from support.harness import ProcessCluster, serve
+from support.kit.celery_workers import CeleryCluster, app_for
+from support.polling import TIMEOUT, eventually
+from support.running.cli_runner import raftify_cli
 
 pytestmark = pytest.mark.hangs_after(600)
 DEEP = pytest.mark.deep

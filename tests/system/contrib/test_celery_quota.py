@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from celery import states
 from celery.exceptions import BackendStoreError
-from celery_workers import CeleryCluster, app_for
 from kombu import Exchange, Queue
-from polling import TIMEOUT, eventually
 
 from raftify_ffi import QuotaExceeded, connect_blocking, kit
+from support.kit.celery_workers import CeleryCluster, app_for
+from support.polling import TIMEOUT, eventually
 
 pytestmark = pytest.mark.hangs_after(600)
 

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
-from blocking_clients import no_clients_left, recorded_calls
 from django.conf import settings
 from django.contrib.sessions.backends import cache as cache_sessions
 from django.contrib.sessions.backends.base import UpdateError
@@ -19,16 +18,17 @@ from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
-from harness import ProcessCluster, serve
-from locations import PROGRAMS
-from older_releases import CLI_IN_FORMAT_2
-from polling import TIMEOUT, eventually
-from processes import Process, free_ports, run_command
 
 from raftify_ffi import QuotaExceeded, RaftError, kit
 from raftify_ffi.contrib.django import LockError, LockNotOwnedError, RaftifyCache, _test_cluster
 from raftify_ffi.contrib.django._patterns import Pattern
 from raftify_ffi.contrib.django.sessions import SessionStore
+from support.client.blocking_clients import no_clients_left, recorded_calls
+from support.compat.older_releases import CLI_IN_FORMAT_2
+from support.harness import ProcessCluster, serve
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT, eventually
+from support.running.processes import Process, free_ports, run_command
 
 pytestmark = [pytest.mark.xdist_group("django"), pytest.mark.hangs_after(600)]
 VIEWS = ("sync", "async", "blocking")

@@ -5,17 +5,17 @@ import pickle
 import random
 
 import pytest
-from dbapi_helpers import drop_all
 from django.apps.registry import Apps
 from django.db import models
 from django.db.models import F, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Concat
 from django.test.utils import CaptureQueriesContext
-from django_databases import registered
-from polling import TIMEOUT
 
 from raftify_ffi.contrib.django.db import _batches
+from support.polling import TIMEOUT
+from support.sql.dbapi_connections import drop_all
+from support.sql.django_databases import registered
 
 
 class PickledField(models.BinaryField):

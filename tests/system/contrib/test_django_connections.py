@@ -4,14 +4,14 @@ from contextlib import contextmanager
 
 import pytest
 from django.db import OperationalError
-from django_databases import registered
-from harness import ProcessCluster, serve
-from polling import TIMEOUT
-from processes import free_ports
 
 from raftify_ffi import ClusterMismatch, dbapi
 from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi.contrib.django.db import _test_databases
+from support.harness import ProcessCluster, serve
+from support.polling import TIMEOUT
+from support.running.processes import free_ports
+from support.sql.django_databases import registered
 
 
 @pytest.fixture

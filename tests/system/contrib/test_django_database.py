@@ -9,15 +9,15 @@ from contextlib import ExitStack, closing
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from dbapi_helpers import drop_all
-from django_databases import ENGINE, wrapper
-from harness import ProcessCluster, serve
-from locations import PROGRAMS
-from polling import TIMEOUT, eventually
-from processes import Process, free_ports, run_command
 
 from raftify_ffi import dbapi, kit
 from raftify_ffi.contrib.django.db import _checks, _migration_lock
+from support.harness import ProcessCluster, serve
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT, eventually
+from support.running.processes import Process, free_ports, run_command
+from support.sql.dbapi_connections import drop_all
+from support.sql.django_databases import ENGINE, wrapper
 
 pytestmark = [pytest.mark.xdist_group("django_database"), pytest.mark.hangs_after(600)]
 WITH_FUNCTIONS = ("--on-connect", f"{ENGINE}:add_functions")

@@ -10,22 +10,22 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from asgiref.testing import ApplicationCommunicator
-from child_environment import environment
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 from django.http import HttpResponse, StreamingHttpResponse
 from django.test import override_settings
 from django.urls import path
-from django_databases import ENGINE, registered, wrapper
-from harness import ProcessCluster, serve
-from local_reads import barriers_of_three_queries, exact_barriers
-from locations import PROGRAMS
-from polling import TIMEOUT, eventually
-from processes import Process, free_ports, run_command
-from skips import need
 
 from raftify_ffi.contrib.django.db import _checks
 from raftify_ffi.dbapi._url import parse_url
+from support.harness import ProcessCluster, serve
+from support.locations import PROGRAMS
+from support.plugins.skips import need
+from support.polling import TIMEOUT, eventually
+from support.running.child_environment import environment
+from support.running.processes import Process, free_ports, run_command
+from support.sql.django_databases import ENGINE, registered, wrapper
+from support.sql.local_read_checks import barriers_of_three_queries, exact_barriers
 
 
 @pytest.fixture

@@ -3,20 +3,20 @@
 from contextlib import closing, contextmanager
 
 import pytest
-from dbapi_helpers import drop_all
 from django.core.management import CommandError
 from django.db import migrations, transaction
 from django.db.migrations.executor import MigrationExecutor
-from django_databases import registered
-from polling import TIMEOUT, eventually
-from processes import free_ports
-from sql_faults import running_nodes
 
 from raftify_ffi import Config, Raft, dbapi
 from raftify_ffi._util.frameworks import patch
 from raftify_ffi.contrib.django.db import _migration_lock
 from raftify_ffi.contrib.django.db._migration_lock import TABLE, MigrationLock
 from raftify_ffi.kit import SqliteStore
+from support.polling import TIMEOUT, eventually
+from support.running.processes import free_ports
+from support.sql.dbapi_connections import drop_all
+from support.sql.django_databases import registered
+from support.sql.transaction_faults import running_nodes
 
 KEY = ("shop", "0001")
 

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
-from django_databases import ENGINE, registered, wrapper
-from polling import TIMEOUT
-from processes import free_ports
 
 import raftify_ffi.contrib.django.database_url
 from raftify_ffi.contrib.django.db import _checks
 from raftify_ffi.contrib.django.db._settings import checked_url
 from raftify_ffi.dbapi._url import parse_url
+from support.polling import TIMEOUT
+from support.running.processes import free_ports
+from support.sql.django_databases import ENGINE, registered, wrapper
 
 TLS = "tls_cert=/etc/a%20b/c.pem&tls_key=%2Fetc%2Fk%26.pem&tls_ca=ca%2B.pem"
 URLS = [

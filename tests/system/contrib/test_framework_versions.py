@@ -10,11 +10,11 @@ import cryptography
 import django
 import pytest
 from django.core.exceptions import ImproperlyConfigured
-from locations import ROOT
 
 from raftify_ffi._util.frameworks import SUPPORTED
 from raftify_ffi.cli._certificates import tls_init
 from raftify_ffi.cli._exit import CliError
+from support.locations import ROOT
 
 #: For each framework, an adapter and a module that it imports from the framework or through one of its own.
 ADAPTERS = {

@@ -13,16 +13,16 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
-from blocking_clients import no_clients_left
 from celery import group, states
-from celery_workers import CeleryCluster, app_for
-from harness import ProcessCluster, serve
-from leader_failures import Failure
-from locations import SUPPORT
-from polling import TIMEOUT, eventually
-from processes import Process, free_ports
 
 from raftify_ffi import dbapi, kit
+from support.client.blocking_clients import no_clients_left
+from support.harness import ProcessCluster, serve
+from support.kit.celery_workers import CeleryCluster, app_for
+from support.locations import PROGRAMS
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT, eventually
+from support.running.processes import Process, free_ports
 
 pytest.importorskip("gevent")
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900)]
@@ -36,7 +36,7 @@ def gunicorn(directory: Path, preloads: bool, **variables: str) -> Iterator[int]
     command = [sys.executable, "-m", "gunicorn", "gevent_site:wsgi", "-k", "gevent", "-t", "0", f"-b127.0.0.1:{port}"]
     if preloads:
         (directory / "gunicorn.conf.py").write_text("from gevent import monkey\nmonkey.patch_all()\npreload_app = True")
-    variables.update(PYTHONPATH=os.pathsep.join([*sys.path, str(SUPPORT / "programs")]))
+    variables.update(PYTHONPATH=os.pathsep.join([*sys.path, str(PROGRAMS)]))
     variables.update(HOME=str(directory), XDG_RUNTIME_DIR=str(directory))
     with Process(command, directory, {**os.environ, **variables}) as server:
         try:

@@ -10,17 +10,17 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from blocking_clients import no_clients_left, recorded_calls
-from harness import ProcessCluster, serve
 from limits import RateLimitItemPerYear, aio, strategies
 from limits.errors import ConfigurationError, StorageError
 from limits.storage import storage_from_string
-from older_releases import CLI_IN_FORMAT_2
-from polling import TIMEOUT, eventually
 
 import raftify_ffi.contrib.limits
 from raftify_ffi import RaftError, connect_blocking
 from raftify_ffi.contrib import _outages, _upgrades
+from support.client.blocking_clients import no_clients_left, recorded_calls
+from support.compat.older_releases import CLI_IN_FORMAT_2
+from support.harness import ProcessCluster, serve
+from support.polling import TIMEOUT, eventually
 
 pytestmark = [pytest.mark.xdist_group("limits"), pytest.mark.hangs_after(600)]
 each_strategy = pytest.mark.parametrize("strategy", sorted(strategies.STRATEGIES))

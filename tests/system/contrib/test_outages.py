@@ -5,14 +5,10 @@ import socket
 from contextlib import suppress
 
 import pytest
-from blocking_clients import no_clients_left, recorded_calls
-from celery_workers import app_for
-from harness import ProcessCluster, serve
 from kombu.exceptions import OperationalError
 from limits import RateLimitItemPerYear, aio, strategies
 from limits.errors import StorageError
 from limits.storage import storage_from_string
-from polling import eventually, until
 
 import raftify_ffi.contrib.limits  # noqa: F401
 from raftify_ffi import NoLeader, RaftTimeout, kit
@@ -20,6 +16,10 @@ from raftify_ffi.contrib import _outages
 from raftify_ffi.contrib.celery import _session
 from raftify_ffi.contrib.django import RaftifyCache
 from raftify_ffi.kit._common import breaker
+from support.client.blocking_clients import no_clients_left, recorded_calls
+from support.harness import ProcessCluster, serve
+from support.kit.celery_workers import app_for
+from support.polling import eventually, until
 
 pytestmark = pytest.mark.hangs_after(600)
 LIMIT = RateLimitItemPerYear(1000)

@@ -19,12 +19,12 @@ from dataclasses import dataclass, field
 import django.db
 import pytest
 import sqlalchemy.exc
-from sql_drivers import Async, AsyncSqlAlchemy, Blocking, DbApi, Django, Driver, SqlAlchemy
-from sql_faults import Faults, Nodes, running_nodes
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from raftify_ffi import RaftError, dbapi
 from raftify_ffi._client.client_caller import ClientCaller
+from support.sql.drivers import Async, AsyncSqlAlchemy, Blocking, DbApi, Django, Driver, SqlAlchemy
+from support.sql.transaction_faults import Faults, Nodes, running_nodes
 
 pytestmark = pytest.mark.xdist_group("commit_outcomes")
 

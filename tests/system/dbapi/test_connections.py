@@ -19,13 +19,13 @@ from typing import Any
 from urllib.parse import urlencode
 
 import pytest
-from certificates import Authority
-from dbapi_helpers import drop_all, set_isolation_level
-from harness import ProcessCluster, serve
-from polling import eventually
-from processes import CLI, free_ports
 
 from raftify_ffi import dbapi
+from support.harness import ProcessCluster, serve
+from support.infrastructure.certificates import Authority
+from support.polling import eventually
+from support.running.processes import CLI, free_ports
+from support.sql.dbapi_connections import drop_all, set_isolation_level
 
 pytestmark = pytest.mark.xdist_group("dbapi")
 

@@ -21,14 +21,14 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
-from dbapi_helpers import drop_all, set_isolation_level
-from polling import eventually
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi
 from raftify_ffi._sql.client import attempts, results
 from raftify_ffi._sql.client.like import CaseSensitiveLike
 from raftify_ffi._sql.node.pages import native
+from support.polling import eventually
+from support.sql.dbapi_connections import drop_all, set_isolation_level
 
 pytestmark = pytest.mark.xdist_group("dbapi_differential")
 MISUSE = (sqlite3.InterfaceError, sqlite3.Warning, sqlite3.ProgrammingError, TypeError, ValueError)

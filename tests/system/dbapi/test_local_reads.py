@@ -18,16 +18,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from dbapi_helpers import drop_all
-from doc_examples import blocks
-from harness import ProcessCluster, serve
-from helpers.dbapi.local_reads import COUNT, connect, connected, run, until_local, warnings_in
-from helpers.dbapi.local_reads import patient as patient
-from locations import ROOT
 from msgspec.structs import replace
-from polling import eventually, until
-from processes import CLI, Process, free_ports
-from sqlite_clusters import stores
 
 from raftify_ffi import dbapi, kit
 from raftify_ffi._calls.call_marks import LATEST, LatestCall
@@ -40,6 +31,15 @@ from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._common import renewal
 from raftify_ffi.kit._leases.keeper import Keeper
 from raftify_ffi.testing import RaftClusters
+from support.harness import ProcessCluster, serve
+from support.locations import ROOT
+from support.polling import eventually, until
+from support.running.doc_examples import blocks
+from support.running.processes import CLI, Process, free_ports
+from support.sql.clusters import stores
+from support.sql.dbapi_connections import drop_all
+from support.sql.local_reads import COUNT, connect, connected, run, until_local, warnings_in
+from support.sql.local_reads import patient as patient
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
 ENDLESS = f"{NUMBERS.format(-1)} SELECT count(*) FROM n"

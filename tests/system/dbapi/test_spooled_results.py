@@ -16,13 +16,13 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
-from cli_runner import answer, raftify_cli
-from dbapi_helpers import drop_all
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi
 from raftify_ffi._sql.client import attempts, results
 from raftify_ffi.cli import _sql, _sql_dumps
+from support.running.cli_runner import answer, raftify_cli
+from support.sql.dbapi_connections import drop_all
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
 #: 70 MB, which is more than one reply can hold.

@@ -21,12 +21,6 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from alembic.runtime.migration import RevisionStep
 from alembic.script.revision import Revision, RevisionMap
-from dbapi_helpers import drop_all
-from doc_examples import blocks
-from harness import ProcessCluster, free_addrs, one_node, serve
-from leader_failures import Failure
-from locations import ROOT
-from polling import eventually
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
@@ -34,6 +28,12 @@ from raftify_ffi import dbapi
 from raftify_ffi._sql.client import attempts
 from raftify_ffi.dbapi import _connection
 from raftify_ffi.kit import SqliteStore
+from support.harness import ProcessCluster, free_addrs, one_node, serve
+from support.locations import ROOT
+from support.plugins.leader_failures import Failure
+from support.polling import eventually
+from support.running.doc_examples import blocks
+from support.sql.dbapi_connections import drop_all
 
 pytestmark = pytest.mark.xdist_group("sqlalchemy")
 

@@ -8,11 +8,12 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
-from doc_examples import blocks_of
-from local_reads import barriers_of_three_queries, exact_barriers
-from polling import TIMEOUT
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
+
+from support.polling import TIMEOUT
+from support.running.doc_examples import blocks_of
+from support.sql.local_read_checks import barriers_of_three_queries, exact_barriers
 
 (RECIPE,) = (block.text for block in blocks_of("guides", "sqlalchemy.md") if "read_scope" in block.text)
 

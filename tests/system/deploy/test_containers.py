@@ -13,15 +13,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deployed import CMD, DEPLOY, ENTRYPOINT, Kubernetes, image_variables, output
-from doc_examples import blocks_of, directed
-from locations import ROOT, SUPPORT
-from namespaces import Container, Network
-from polling import TIMEOUT, eventually
-from restarts import counters
-from restarts.nodes import ContainerNode
-from restarts.scenario import check_restarts
-from skips import need
+
+from support.infrastructure.deploy_files import CMD, DEPLOY, ENTRYPOINT, Kubernetes, image_variables, output
+from support.infrastructure.namespaces import Container, Network
+from support.locations import PROGRAMS, ROOT
+from support.plugins.skips import need
+from support.polling import TIMEOUT, eventually
+from support.restarts import counters
+from support.restarts.nodes import ContainerNode
+from support.restarts.scenario import check_restarts
+from support.running.doc_examples import blocks_of, directed
 
 INCREMENTS = {"kit": counters.kit, "sql": counters.sql, "custom": counters.tutorial}
 
@@ -116,7 +117,7 @@ def test_compose_runs_the_example_site(network: Network) -> None:
     web, (port,) = compose.containers["web"], compose.services["web"]["ports"]
     addr = f"127.0.0.1:{port['target']}"
     eventually("the site answers", lambda: web.run("curl", "-fs", "--noproxy", "*", addr).returncode == 0)
-    assert web.output("python", str(SUPPORT / "shop_browser.py"), addr) == "1\n"
+    assert web.output("python", str(PROGRAMS / "shop_browser.py"), addr) == "1\n"
     compose.containers["migrate"].output(*compose.command("migrate"))  # as in the next `docker compose up`
 
 

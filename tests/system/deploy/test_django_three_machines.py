@@ -17,14 +17,15 @@ from pathlib import Path
 from subprocess import CompletedProcess
 
 import pytest
-from doc_examples import blocks_of
-from locations import ROOT, SUPPORT
-from namespaces import Container, Network
-from polling import eventually
-from restarts import counters
-from restarts.nodes import Node
-from restarts.scenario import check_restarts
-from skips import need
+
+from support.infrastructure.namespaces import Container, Network
+from support.locations import PROGRAMS, ROOT
+from support.plugins.skips import need
+from support.polling import eventually
+from support.restarts import counters
+from support.restarts.nodes import Node
+from support.restarts.scenario import check_restarts
+from support.running.doc_examples import blocks_of
 
 PAGE = {block.directive: block.text for block in blocks_of("integrations", "django-three-machines.md")}
 HOSTS = ("ann", "bob", "eve")
@@ -60,7 +61,7 @@ class Machine:
             """,
         )
         commands = {name: f'{programs / name} "$@"' for name in ("python", "gunicorn", "raftify_cli")}
-        commands["systemctl"] = f'{sys.executable} {SUPPORT}/programs/systemctl.py "$@"'
+        commands["systemctl"] = f'{sys.executable} {PROGRAMS}/systemctl.py "$@"'
         commands["ssh"] = f'bash "{network.directory}/ssh-${{1#root@}}" sh -c "$(shift; echo "$*")"'
         for command, text in commands.items():
             self.append(f"/opt/site/.venv/bin/{command}", f"#!/bin/sh\nexec {text}\n")
@@ -88,7 +89,7 @@ class Machine:
         """Logs in to this machine's site, and returns the id of a new order once a worker has packed it."""
         probe = "curl -fso /dev/null http://127.0.0.1:8000/ && echo up || true"
         eventually("the site answers", lambda: self.run(probe))
-        return int(self.run(f"python {SUPPORT}/shop_browser.py 127.0.0.1:8000"))
+        return int(self.run(f"python {PROGRAMS}/shop_browser.py 127.0.0.1:8000"))
 
     def orders(self) -> list[int]:
         return [

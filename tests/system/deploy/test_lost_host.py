@@ -9,10 +9,11 @@ import time
 from collections import Counter
 
 import pytest
-from locations import ROOT, SUPPORT
-from namespaces import Container, Network
-from polling import TIMEOUT, eventually
-from processes import CLI
+
+from support.infrastructure.namespaces import Container, Network
+from support.locations import PROGRAMS, ROOT
+from support.polling import TIMEOUT, eventually
+from support.running.processes import CLI
 
 HOSTS = ("ann", "bob", "eve")
 CUTS = 20
@@ -79,7 +80,7 @@ def test_the_other_hosts_do_not_notice(tmp_path):
         for (name, host), site in zip(hosts.items(), sites):
             workers[name] = host.start([*MANAGE, "db_worker", "--no-reload"])
             site.wait_for_line("Booting worker")
-            writers += [host.start([sys.executable, f"{SUPPORT}/programs/order_writer.py", name + n]) for n in "12"]
+            writers += [host.start([sys.executable, f"{PROGRAMS}/order_writer.py", name + n]) for n in "12"]
         wait_for_orders(HOSTS)
 
         def leader_id():

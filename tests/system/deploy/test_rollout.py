@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from control_plane import ControlPlane
-from namespaces import Network
-from polling import eventually
-from skips import need
+
+from support.infrastructure.control_plane import ControlPlane
+from support.infrastructure.namespaces import Network
+from support.plugins.skips import need
+from support.polling import eventually
 
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900)]
 

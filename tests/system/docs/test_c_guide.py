@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from cli_runner import environment_with_scripts
-from doc_examples import blocks_of
-from locations import ROOT
-from processes import free_ports, run_command
-from skips import need
-
 from raftify_ffi._ffi.library import library_path
+from support.locations import ROOT
+from support.plugins.skips import need
+from support.running.cli_runner import environment_with_scripts
+from support.running.doc_examples import blocks_of
+from support.running.processes import free_ports, run_command
 
 
 def text_of(directive: str) -> str:

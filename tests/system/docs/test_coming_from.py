@@ -7,12 +7,11 @@ import re
 import textwrap
 from typing import Any
 
-from locations import ROOT
-from polling import until
-
 from raftify_ffi import kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
+from support.locations import ROOT
+from support.polling import until
 
 PAGE = ROOT / "docs" / "guides" / "coming-from.md"
 #: The first column, and the code of the last one.

@@ -3,13 +3,13 @@
 import asyncio
 
 import pytest
-from archiving import archiving
-from cli_runner import environment_with_scripts
-from doc_examples import blocks_of
-from processes import run_command
-from skips import need
 
 from raftify_ffi import kit
+from support.archive.archiving import archiving
+from support.plugins.skips import need
+from support.running.cli_runner import environment_with_scripts
+from support.running.doc_examples import blocks_of
+from support.running.processes import run_command
 
 PAGE = {block.directive: block.text for block in blocks_of("operations", "continuous-backup.md")}
 SHOP = """

@@ -15,11 +15,12 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from doc_examples import Workspace, blocks_of, three_in, workspace_in
-from locations import ROOT
-from polling import TIMEOUT, eventually
-from processes import Process, run_command
-from skips import need
+
+from support.locations import ROOT
+from support.plugins.skips import need
+from support.polling import TIMEOUT, eventually
+from support.running.doc_examples import Workspace, blocks_of, three_in, workspace_in
+from support.running.processes import Process, run_command
 
 PAGE = blocks_of("operations", "deploy.md", "web-servers.md", "custom-image.md")
 SAVED = {block.directive.removeprefix("save "): block.text for block in PAGE if block.directive.startswith("save ")}

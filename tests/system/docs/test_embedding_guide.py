@@ -6,8 +6,9 @@ import urllib.request
 from contextlib import ExitStack
 
 import pytest
-from doc_examples import blocks_of, workspace_in
-from polling import TIMEOUT
+
+from support.polling import TIMEOUT
+from support.running.doc_examples import blocks_of, workspace_in
 
 GUIDE = {block.directive: block.text for block in blocks_of("guides", "embedding.md")}
 PROGRAMS = ("flags.py", "service.py", "join.py", "app.py", "script.py", "daemon.py", "web.py")

@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from doc_examples import blocks_of, workspace_in
-from polling import TIMEOUT, eventually
+
+from support.polling import TIMEOUT, eventually
+from support.running.doc_examples import blocks_of, workspace_in
 
 GUIDE = {block.directive: block.text for block in blocks_of("guides", "embedding.md")}
 DEBUG_SERVER, GUNICORN = GUIDE["serve web.py"].splitlines()

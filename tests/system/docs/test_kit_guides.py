@@ -15,14 +15,14 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from doc_examples import Block, blocks_of
-from harness import ProcessCluster, serve, wait_settled_at
-from leader_failures import Failure
-from polling import TIMEOUT
-from processes import CLI, Process, free_ports
 
 from raftify_ffi import kit
 from raftify_ffi.cli import run
+from support.harness import ProcessCluster, serve, wait_settled_at
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT
+from support.running.doc_examples import Block, blocks_of
+from support.running.processes import CLI, Process, free_ports
 
 #: Each test starts several programs, which takes a while on a busy machine.
 pytestmark = pytest.mark.hangs_after(600)

@@ -7,10 +7,11 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from doc_examples import blocks, three_in, workspace_in
-from locations import ROOT
-from polling import TIMEOUT
-from processes import run_command
+
+from support.locations import ROOT
+from support.polling import TIMEOUT
+from support.running.doc_examples import blocks, three_in, workspace_in
+from support.running.processes import run_command
 
 
 @pytest.mark.prints_traceback("timeout graceful shutdown exceeded")

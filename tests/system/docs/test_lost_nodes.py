@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import answer, raftify_cli
-from doc_examples import blocks_of
-from harness import Launch, ProcessCluster, ProcessNode, free_addrs, peer_list, serve
-from leader_failures import Failure
-from polling import TIMEOUT, eventually
 
 from raftify_ffi import Config, Raft, connect_blocking, kit
+from support.harness import Launch, ProcessCluster, ProcessNode, free_addrs, peer_list, serve
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT, eventually
+from support.running.cli_runner import answer, raftify_cli
+from support.running.doc_examples import blocks_of
 
 COMMANDS = {block.directive: block.text for block in blocks_of("operations", "membership.md", "recovery.md")}
 NEW_ID = 4

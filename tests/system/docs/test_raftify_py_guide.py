@@ -1,7 +1,8 @@
 """The program of docs/guides/raftify-py.md. `compat/test_raftify_py.py` tests the page's migration steps."""
 
 import pytest
-from doc_examples import blocks_of, workspace_in
+
+from support.running.doc_examples import blocks_of, workspace_in
 
 GUIDE = {block.directive: block.text for block in blocks_of("guides", "raftify-py.md")}
 

@@ -22,10 +22,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from doc_examples import README, TUTORIAL, Block, Workspace, blocks, directed, three_in, workspace_in
-from locations import ROOT
-from polling import TIMEOUT
-from processes import Process, run_command
+
+from support.locations import ROOT
+from support.polling import TIMEOUT
+from support.running.doc_examples import README, TUTORIAL, Block, Workspace, blocks, directed, three_in, workspace_in
+from support.running.processes import Process, run_command
 
 
 @pytest.fixture

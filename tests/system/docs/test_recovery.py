@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from doc_examples import Workspace, three_in, workspace_in
-from locations import ROOT
-from polling import TIMEOUT, eventually
-from processes import run_command
+
+from support.locations import ROOT
+from support.polling import TIMEOUT, eventually
+from support.running.doc_examples import Workspace, three_in, workspace_in
+from support.running.processes import run_command
 
 PAGE = (ROOT / "docs" / "operations" / "recovery.md").read_text(encoding="utf-8")
 

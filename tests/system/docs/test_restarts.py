@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import answer, raftify_cli
-from restarts.inventory import RECIPES, SCRIPTS
-from restarts.recipe import restore_deadlines, running, workspace_with
-from restarts.scenario import check_restarts, check_waits_alone, stop
-from skips import need
+
+from support.plugins.skips import need
+from support.restarts.inventory import RECIPES, SCRIPTS
+from support.restarts.recipe import restore_deadlines, running, workspace_with
+from support.restarts.scenario import check_restarts, check_waits_alone, stop
+from support.running.cli_runner import answer, raftify_cli
 
 pytestmark = pytest.mark.deep
 

@@ -2,8 +2,8 @@
 
 from contextlib import ExitStack
 
-from doc_examples import Workspace, blocks_of
-from processes import free_ports
+from support.running.doc_examples import Workspace, blocks_of
+from support.running.processes import free_ports
 
 GUIDE = {block.directive: block.text for block in blocks_of("guides", "scaling.md")}
 

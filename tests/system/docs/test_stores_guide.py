@@ -10,12 +10,12 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-from doc_examples import blocks_of
-from harness import free_addrs, one_node, quick_config
-from modules import module_of
 
 from raftify_ffi import Applied, ApplyError, Raft
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs, one_node, quick_config
+from support.running.doc_examples import blocks_of
+from support.running.source_modules import module_of
 
 # The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")

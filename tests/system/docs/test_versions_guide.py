@@ -8,8 +8,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cli_runner import answer
-from doc_examples import Workspace, blocks_of, workspace_in
+
+from support.running.cli_runner import answer
+from support.running.doc_examples import Workspace, blocks_of, workspace_in
 
 GUIDE = blocks_of("guides", "versions.md")
 REHEARSE = "raftify_cli rehearse --store hotel:Hotel --against deployed/hotel.py:Hotel -o table"

@@ -10,9 +10,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from locations import ROOT
-from processes import free_ports
-from skips import need
+
+from support.locations import ROOT
+from support.plugins.skips import need
+from support.running.processes import free_ports
 
 BENCHES = ROOT / "benches"
 #: Compiling raftify-py takes minutes, so it is measured only where it has been built already.

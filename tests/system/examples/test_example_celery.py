@@ -13,10 +13,11 @@ from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
-from harness import wait_settled_at
-from locations import ROOT
-from polling import TIMEOUT, eventually
-from processes import Process, free_ports
+
+from support.harness import wait_settled_at
+from support.locations import ROOT
+from support.polling import TIMEOUT, eventually
+from support.running.processes import Process, free_ports
 
 EXAMPLE = ROOT / "examples" / "celery"
 

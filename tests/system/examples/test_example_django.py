@@ -17,14 +17,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import url_of, wait_settled_at
-from leader_failures import Failure
-from locations import ROOT
-from polling import eventually
-from processes import Process, free_ports, run_command
-from shop_browser import Browser
 
 from raftify_ffi import dbapi
+from support.harness import url_of, wait_settled_at
+from support.locations import ROOT
+from support.plugins.leader_failures import Failure
+from support.polling import eventually
+from support.programs.shop_browser import Browser
+from support.running.processes import Process, free_ports, run_command
 
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900)]
 

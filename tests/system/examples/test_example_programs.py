@@ -18,18 +18,18 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-from cli_runner import run_line
-from doc_examples import blocks
-from harness import Launch, ProcessCluster, ProcessNode
-from leader_failures import Failure
-from locations import ROOT
-from polling import TIMEOUT, eventually
-from processes import Process, free_ports, run_command
-from skips import need
 
 from raftify_ffi import RaftServiceClient
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import check
+from support.harness import Launch, ProcessCluster, ProcessNode
+from support.locations import ROOT
+from support.plugins.leader_failures import Failure
+from support.plugins.skips import need
+from support.polling import TIMEOUT, eventually
+from support.running.cli_runner import run_line
+from support.running.doc_examples import blocks
+from support.running.processes import Process, free_ports, run_command
 
 PROGRAMS = ROOT / "examples" / "programs"
 GUIDE = blocks(PROGRAMS / "README.md")

@@ -16,10 +16,11 @@ from typing import Any
 
 import aiohttp
 import pytest
-from harness import wait_settled_at
-from locations import ROOT
-from polling import TIMEOUT, eventually
-from processes import Process, free_ports
+
+from support.harness import wait_settled_at
+from support.locations import ROOT
+from support.polling import TIMEOUT, eventually
+from support.running.processes import Process, free_ports
 
 EXAMPLE = ROOT / "examples" / "python"
 pytestmark = pytest.mark.xdist_group("python example")

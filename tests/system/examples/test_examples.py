@@ -15,17 +15,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from example_clusters import Cluster, Program, is_answer, is_ok
-from installed import install
-from locations import PROGRAMS, ROOT
-from polling import TIMEOUT
-from processes import Process, free_ports, run_command
-from restarts.inventory import key_value_store
-from restarts.recipe import running
-from restarts.scenario import check_restarts
-from skips import need
 
 from raftify_ffi._ffi.library import library_path
+from support.infrastructure.installed_library import install
+from support.locations import PROGRAMS, ROOT
+from support.plugins.skips import need
+from support.polling import TIMEOUT
+from support.restarts.inventory import key_value_store
+from support.restarts.recipe import running
+from support.restarts.scenario import check_restarts
+from support.running.example_clusters import Cluster, Program, is_answer, is_ok
+from support.running.processes import Process, free_ports, run_command
 
 pytestmark = pytest.mark.deep
 

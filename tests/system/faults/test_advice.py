@@ -18,16 +18,16 @@ from itertools import compress, count
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from harness import one_node
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import DiskFull, QuotaExceeded, RaftError, dbapi, kit
 from raftify_ffi._capacity import plan
 from raftify_ffi._capacity.plan import MIB
 from raftify_ffi._ffi.offline import check
 from raftify_ffi.cli._status import assess
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
+from support.state_machines.stores import KeyValue
 
 #: Sorts about this many bytes.
 SORT = (

@@ -18,12 +18,12 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple, TypeVar
 
 import pytest
-from polling import TIMEOUT
-from programs import careless_client, careless_sql_client
-from small_cluster import NAMES_A_WAY_OUT, UNHEALTHY, SmallCluster, rejection_of
-from steady_clients import SteadyKitClient, SteadySqlClient
 
 from raftify_ffi import kit
+from support.faults.small_cluster import NAMES_A_WAY_OUT, UNHEALTHY, SmallCluster, rejection_of
+from support.faults.steady_clients import SteadyKitClient, SteadySqlClient
+from support.polling import TIMEOUT
+from support.programs import careless_client, careless_sql_client
 
 pytestmark = [
     pytest.mark.deep,

@@ -10,10 +10,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from locations import PROGRAMS
-from polling import TIMEOUT
-from processes import Process, free_ports
+
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.processes import Process, free_ports
 
 #: The tests make hundreds of writes one after the other, on any disk.
 pytestmark = pytest.mark.hangs_after(600)

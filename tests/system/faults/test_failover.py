@@ -9,11 +9,11 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from certificates import Authority
-from harness import ProcessCluster, script
-from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient, TlsConfig
+from support.harness import ProcessCluster, script
+from support.infrastructure.certificates import Authority
+from support.polling import TIMEOUT
 
 
 def without_election_timer(directory: Path, size: int, tls: TlsConfig | None = None) -> ProcessCluster:

@@ -8,9 +8,6 @@ import itertools
 from pathlib import Path
 
 import pytest
-from deadlines import growing_timeouts
-from helpers.faults.faults_calls import SHORT
-from members import Cluster, Member, cluster_of
 
 from raftify_ffi import (
     LeadershipLost,
@@ -20,6 +17,9 @@ from raftify_ffi import (
     RaftTimeout,
     Removed,
 )
+from support.faults.calls import SHORT
+from support.faults.driven_nodes import Cluster, Member, cluster_of
+from support.plugins.deadlines import growing_timeouts
 
 
 async def taken_by_one_alone(cluster: Cluster) -> tuple[Member, list[asyncio.Task[int]]]:

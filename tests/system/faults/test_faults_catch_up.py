@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node, quick_config, wait_settled
-from history import DONE
-from members import cluster_of
-from stores import Bulky, KeyValue
 
 from raftify_ffi import Raft, RaftTimeout
+from support.faults.driven_nodes import cluster_of
+from support.faults.history import DONE
+from support.harness import free_addrs, one_node, quick_config, wait_settled
+from support.state_machines.stores import Bulky, KeyValue
 
 MIB = 1 << 20
 

@@ -8,11 +8,11 @@ import random
 from pathlib import Path
 
 import pytest
-from history import DONE, write_on
-from leader_failures import Failure
-from members import Cluster, Member, cluster_of
 
 from raftify_ffi import RaftServiceClient, RaftTimeout
+from support.faults.driven_nodes import Cluster, Member, cluster_of
+from support.faults.history import DONE, write_on
+from support.plugins.leader_failures import Failure
 
 #: The tests make hundreds of writes one after the other, on any disk.
 pytestmark = pytest.mark.hangs_after(600)

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from history import DONE
-from members import QUICK, Died, cluster_of
-
 from raftify_ffi import RaftError
+from support.faults.driven_nodes import QUICK, Died, cluster_of
+from support.faults.history import DONE
 
 
 async def test_a_deposed_leader_never_answers_with_the_old_value(tmp_path: Path) -> None:

@@ -11,10 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from members import cluster_of
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import (
     CorruptData,
@@ -24,6 +20,10 @@ from raftify_ffi import (
     StorageError,
     WrongDirectory,
 )
+from support.faults.driven_nodes import cluster_of
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
 
 
 def build(tmp_path: Path, **changes: Any) -> Raft[Any]:

@@ -6,14 +6,14 @@ import subprocess
 from contextlib import closing, suppress
 
 import pytest
-from harness import ProcessCluster, serve
-from polling import eventually
-from processes import free_ports
-from skips import need, not_applicable
 
 from raftify_ffi import dbapi
 from raftify_ffi._capacity.plan import DiskPlan
 from raftify_ffi.cli._serve import _default_sql_quota
+from support.harness import ProcessCluster, serve
+from support.plugins.skips import need, not_applicable
+from support.polling import eventually
+from support.running.processes import free_ports
 
 #: Fails the writes to SQLite's write-ahead log with EDQUOT while the file `full` exists.
 QUOTA = r"""

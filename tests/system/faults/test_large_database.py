@@ -8,9 +8,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from limited_nodes import SERVE_SQL, LimitedNodes
 
 from raftify_ffi import dbapi
+from support.faults.limited_nodes import SERVE_SQL, LimitedNodes
 
 pytestmark = [
     pytest.mark.deep,

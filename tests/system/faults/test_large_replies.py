@@ -9,9 +9,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from limited_nodes import SERVE, LimitedNodes
 
 from raftify_ffi import kit
+from support.faults.limited_nodes import SERVE, LimitedNodes
 
 pytestmark = [
     pytest.mark.deep,

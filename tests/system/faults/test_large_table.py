@@ -9,14 +9,14 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from harness import serve
-from limited_nodes import SERVE_SQL, SETTINGS, LimitedNodes
-from locations import PROGRAMS
-from polling import TIMEOUT
-from sqlite_clusters import connect
 
 from raftify_ffi import dbapi
 from raftify_ffi.kit import SqliteStore
+from support.faults.limited_nodes import SERVE_SQL, SETTINGS, LimitedNodes
+from support.harness import serve
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT
+from support.sql.clusters import connect
 
 TABLE_MB = 1000
 NODE_MB = 256

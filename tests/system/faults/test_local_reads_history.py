@@ -14,16 +14,16 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from cli_runner import raftify_cli
-from harness import Launch, ProcessCluster, ProcessNode, peer_list, serve, url_of
-from local_reads import MAX_BARRIER_AGE_S, MISTAKES, SCHEMA, WRITER, Read, Write, violations
-from locations import PROGRAMS
-from polling import TIMEOUT, eventually
-from processes import Process, free_ports
 
 from raftify_ffi import RaftError, connect_blocking, dbapi
 from raftify_ffi.testing._links import Links
+from support.harness import Launch, ProcessCluster, ProcessNode, peer_list, serve, url_of
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT, eventually
+from support.running.child_environment import environment
+from support.running.cli_runner import raftify_cli
+from support.running.processes import Process, free_ports
+from support.sql.local_read_checks import MAX_BARRIER_AGE_S, MISTAKES, SCHEMA, WRITER, Read, Write, violations
 
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900)]
 
@@ -52,7 +52,7 @@ class World:
         self.wait_for_local_reads()
 
     def _launch(self, node: ProcessNode) -> Launch:
-        options = ["--sql", "--on-connect=local_reads:add_functions", "--sql-setting=idle_timeout=2s"]
+        options = ["--sql", "--on-connect=support.sql.local_read_checks:add_functions", "--sql-setting=idle_timeout=2s"]
         settings = {"listen_addr": self._addr(node.id), "snapshot_entries": 300, "trailing_entries": 10}
         return serve(*options, environment=environment(), **settings)(node)
 

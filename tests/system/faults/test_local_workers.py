@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from locations import PROGRAMS
-from polling import until
-from processes import Process, run_command
 
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.locations import PROGRAMS
+from support.polling import until
+from support.running.processes import Process, run_command
 
 pytestmark = pytest.mark.deep
 

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_runner import raftify_cli
-from members import Cluster, Member, cluster_of
 
 from raftify_ffi import CorruptData, HistoryLost, RaftError
+from support.faults.driven_nodes import Cluster, Member, cluster_of
+from support.running.cli_runner import raftify_cli
 
 
 def put_back(member: Member, copy: Path) -> None:

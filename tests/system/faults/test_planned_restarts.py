@@ -1,7 +1,8 @@
 """Planned restarts of real processes, in generated orders."""
 
 import pytest
-from planned_restarts import check_planned_restarts
+
+from support.faults.planned_restarts import check_planned_restarts
 
 
 @pytest.mark.parametrize("seed", [1])

@@ -7,11 +7,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, quick_config
-from locations import PROGRAMS
-from processes import run_command
 
 from raftify_ffi import Raft, kit
+from support.harness import free_addrs, quick_config
+from support.locations import PROGRAMS
+from support.running.processes import run_command
 
 PROGRAM = PROGRAMS / "restore_within_limit.py"
 

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from full_disks import Filler
-from harness import elect, free_addrs, one_node, quick_config, running, wait_settled
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import DiskFull, QuotaExceeded, Raft, RaftServiceClient, SnapshotFailed, kit
 from raftify_ffi.cli._status import assess
 from raftify_ffi.kit import SharedState, SqliteStore
+from support.harness import elect, free_addrs, one_node, quick_config, running, wait_settled
+from support.plugins.full_disks import Filler
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
 
 VALUE_BYTES = 100_000
 

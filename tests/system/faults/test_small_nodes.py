@@ -15,13 +15,13 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from harness import script
-from limited_nodes import SERVE, SERVE_SQL, SETTINGS, LimitedNodes
 from msgspec import msgpack
-from polling import TIMEOUT, eventually
 
 from raftify_ffi import BlockingClient, QuotaExceeded, RaftServiceClient, Refused, connect_blocking, kit
 from raftify_ffi._capacity.plan import MemoryPlan
+from support.faults.limited_nodes import SERVE, SERVE_SQL, SETTINGS, LimitedNodes
+from support.harness import script
+from support.polling import TIMEOUT, eventually
 
 pytestmark = [
     pytest.mark.deep,

@@ -16,15 +16,15 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from harness import Launch, ProcessCluster, ProcessNode, Program, serve
-from locations import ROOT
-from loop_disks import LoopDisk, loop_disk
-from polling import TIMEOUT, until
-from skips import need
-from sqlite_clusters import connect, pages_of
 
 from raftify_ffi import RaftError
 from raftify_ffi.kit import Database, SqliteStore
+from support.faults.loop_disks import LoopDisk, loop_disk
+from support.harness import Launch, ProcessCluster, ProcessNode, Program, serve
+from support.locations import ROOT
+from support.plugins.skips import need
+from support.polling import TIMEOUT, until
+from support.sql.clusters import connect, pages_of
 
 pytestmark = pytest.mark.deep
 

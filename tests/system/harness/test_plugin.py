@@ -3,17 +3,17 @@
 import re
 import sys
 
-from child_environment import environment
-from harness import free_addrs
-from processes import run_command
+from support.harness import free_addrs
+from support.running.child_environment import environment
+from support.running.processes import run_command
 
 SUITE = """
 import os, signal, sys
 import pytest
-from harness import LoopCluster, ProcessCluster, serve
-from polling import eventually
-from processes import Process, run_command
-from stores import KeyValue
+from support.harness import LoopCluster, ProcessCluster, serve
+from support.polling import eventually
+from support.running.processes import Process, run_command
+from support.state_machines.stores import KeyValue
 
 CHAIN = '''
 import logging
@@ -75,7 +75,15 @@ async def test_assertion_in_the_loop(tmp_path):
 def test_tracebacks_and_exits_fail_a_test_and_a_failure_shows_the_nodes(tmp_path):
     (tmp_path / "test_suite.py").write_text(SUITE)
     (addr,) = free_addrs(1)
-    options = ["-v", "-p", "harness.plugin", "-p", "no:django", "--asyncio-mode=auto", f"--basetemp={tmp_path / 'run'}"]
+    options = [
+        "-v",
+        "-p",
+        "support.harness.plugin",
+        "-p",
+        "no:django",
+        "--asyncio-mode=auto",
+        f"--basetemp={tmp_path / 'run'}",
+    ]
     report = run_command([sys.executable, "-m", "pytest", *options], tmp_path, environment() | {"ADDR": addr}).stdout
 
     passed = re.findall(r"::test_(\w+) PASSED", report)

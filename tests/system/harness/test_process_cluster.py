@@ -1,9 +1,9 @@
 """The harness's back end for processes."""
 
 import pytest
-from harness import ProcessCluster, serve, wait_settled_at
 
 from raftify_ffi import kit
+from support.harness import ProcessCluster, serve, wait_settled_at
 
 
 def test_each_step_returns_a_settled_cluster(tmp_path):

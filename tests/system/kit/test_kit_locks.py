@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import LoopCluster, ProcessCluster, serve
-from locations import PROGRAMS
-from polling import TIMEOUT, until
-from processes import Process
-from programs.locked_writer import Ledger
-from skips import need
 
 from raftify_ffi import RaftTimeout, connect_blocking, kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters, free_ports
+from support.harness import LoopCluster, ProcessCluster, serve
+from support.locations import PROGRAMS
+from support.plugins.skips import need
+from support.polling import TIMEOUT, until
+from support.programs.locked_writer import Ledger
+from support.running.processes import Process
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
 

@@ -12,10 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import LoopCluster
-from leader_failures import Failure
-from polling import TIMEOUT
-from processes import Process
 
 from raftify_ffi import kit
 from raftify_ffi.kit import Shared, SharedState
@@ -23,6 +19,10 @@ from raftify_ffi.kit._common import releases
 from raftify_ffi.kit._leases import keeper
 from raftify_ffi.kit._queues import consumer
 from raftify_ffi.testing import RaftClusters
+from support.harness import LoopCluster
+from support.plugins.leader_failures import Failure
+from support.polling import TIMEOUT
+from support.running.processes import Process
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
 

@@ -4,9 +4,9 @@ import ctypes
 import sys
 
 import pytest
-from harness import ProcessCluster, serve
 
 from raftify_ffi import kit
+from support.harness import ProcessCluster, serve
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs the C library's sleep")

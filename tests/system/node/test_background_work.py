@@ -13,10 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-import skips
-from harness import ProcessCluster, serve
-from locations import ROOT
-from polling import eventually
+
+from support.harness import ProcessCluster, serve
+from support.locations import ROOT
+from support.plugins import skips
+from support.polling import eventually
 
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="it inspects another process")
 

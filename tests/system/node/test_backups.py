@@ -12,13 +12,12 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from cli_runner import raftify_cli
-from harness import one_node
-from helpers.node.backups import Pairs, answer, pair
-from polling import until
-
 from raftify_ffi._ffi.offline import check
 from raftify_ffi.cli._exit import ExitCode
+from support.harness import one_node
+from support.node.backups import Pairs, answer, pair
+from support.polling import until
+from support.running.cli_runner import raftify_cli
 
 
 class Large(Pairs):

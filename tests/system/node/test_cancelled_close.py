@@ -4,10 +4,10 @@ import asyncio
 
 import anyio
 import pytest
-from accounts import Accounts
-from harness import quick_config
 
 from raftify_ffi import Raft
+from support.harness import quick_config
+from support.state_machines.accounts import Accounts
 
 
 def build(directory):

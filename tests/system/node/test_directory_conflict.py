@@ -5,17 +5,16 @@ import signal
 import sys
 from contextlib import contextmanager
 
-from child_environment import environment
-from harness import free_addrs, quick_config
-from locations import SUPPORT
-from processes import Process
-from stores import KeyValue
-
 from raftify_ffi import Raft, kit
+from support.harness import free_addrs, quick_config
+from support.locations import TESTS
+from support.running.child_environment import environment
+from support.running.processes import Process
+from support.state_machines.stores import KeyValue
 
 APPLICATION = """
 from raftify_ffi import Config, DirectoryInUse, Raft, kit
-from stores import KeyValue
+from support.state_machines.stores import KeyValue
 
 class Durable(KeyValue):
     def applied_index(self):
@@ -34,7 +33,7 @@ application = print
 @contextmanager
 def gunicorn(directory, addr, stores):
     (directory / "application.py").write_text(APPLICATION.format(addr=addr, stores=stores))
-    options = ["--bind=127.0.0.1:0", "--no-control-socket", "--timeout=120", f"--pythonpath={SUPPORT}"]
+    options = ["--bind=127.0.0.1:0", "--no-control-socket", "--timeout=120", f"--pythonpath={TESTS}"]
     with Process([sys.executable, "-m", "gunicorn", *options, "application"], directory, environment()) as server:
         try:
             yield server

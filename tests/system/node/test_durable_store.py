@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from child_environment import environment
-from locations import PROGRAMS
-from processes import Process, free_ports
+
+from support.locations import PROGRAMS
+from support.running.child_environment import environment
+from support.running.processes import Process, free_ports
 
 #: The tests make hundreds of writes one after the other, on any disk.
 pytestmark = pytest.mark.hangs_after(600)

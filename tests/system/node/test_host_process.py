@@ -1,15 +1,16 @@
 """A blocking node whose process changes, forks and exits."""
 
 import pytest
-from accounts import Accounts
-from harness import quick_config
-from scripts import run_program
 
 from raftify_ffi import Raft
+from support.harness import quick_config
+from support.running.scripts import run_program
+from support.state_machines.accounts import Accounts
 
 START = """
-import accounts, gc, importlib, logging.config, signal
-from accounts import Accounts
+import gc, importlib, logging.config, signal
+from support.state_machines import accounts
+from support.state_machines.accounts import Accounts
 os.chdir(tmp)
 raft = Raft.build_blocking(1, "127.0.0.1:0", Accounts(), quick_config("logs", shutdown_snapshot_timeout=60))
 raft.call(Accounts.deposit, "ann")

@@ -16,17 +16,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from certificates import Authority
-from doc_examples import blocks, workspace_in
-from harness import nodes_in_one_loop, wait_settled
-from locations import ROOT
-from polling import TIMEOUT, eventually, until
-from processes import Process, free_ports, run_command
-from stores import KeyValue
 
 from raftify_ffi import PeerStatus, Role, Status
 from raftify_ffi._telemetry.histograms import Durations
 from raftify_ffi._telemetry.metrics import metrics_of
+from support.harness import nodes_in_one_loop, wait_settled
+from support.infrastructure.certificates import Authority
+from support.locations import ROOT
+from support.polling import TIMEOUT, eventually, until
+from support.running.doc_examples import blocks, workspace_in
+from support.running.processes import Process, free_ports, run_command
+from support.state_machines.stores import KeyValue
 
 PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "metrics.md")}
 DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())

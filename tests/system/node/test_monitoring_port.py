@@ -12,16 +12,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from browser import open_browser
-from helpers.node.monitoring_port import SECRET, monitored, samples, scrape
-from locations import ROOT
-from monitoring import request, wait_for_status
-from polling import TIMEOUT, until
-from processes import Process, free_ports
-from skips import need
-
 from raftify_ffi import Raft, kit
 from raftify_ffi.testing import RaftClusters
+from support.infrastructure.browser import open_browser
+from support.locations import ROOT
+from support.node.monitoring_port import SECRET, monitored, samples, scrape
+from support.node.monitoring_requests import request, wait_for_status
+from support.plugins.skips import need
+from support.polling import TIMEOUT, until
+from support.running.processes import Process, free_ports
 
 HOSTILE = '<img src=x onerror="document.title=1">\\'
 

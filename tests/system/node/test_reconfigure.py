@@ -8,12 +8,12 @@ import textwrap
 from pathlib import Path
 
 import pytest
-from doc_examples import blocks, workspace_in
-from harness import free_addrs, one_node, quick_config
-from locations import ROOT
-from stores import KeyValue
 
 from raftify_ffi import InvalidConfig, NoLeader, Raft
+from support.harness import free_addrs, one_node, quick_config
+from support.locations import ROOT
+from support.running.doc_examples import blocks, workspace_in
+from support.state_machines.stores import KeyValue
 
 
 async def test_deadlines_and_conditions_of_snapshots_change_while_the_node_runs(tmp_path: Path) -> None:

@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from child_environment import environment
-from cli_runner import raftify_cli
-from harness import Launch, ProcessCluster, ProcessNode, free_addrs, quick_config
-from locations import PROGRAMS
-from polling import TIMEOUT
-from processes import Process
-from skips import need, not_applicable
-from stores import KeyValue
 
 from raftify_ffi import Raft, run
+from support.harness import Launch, ProcessCluster, ProcessNode, free_addrs, quick_config
+from support.locations import PROGRAMS
+from support.plugins.skips import need, not_applicable
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.cli_runner import raftify_cli
+from support.running.processes import Process
+from support.state_machines.stores import KeyValue
 
 PROGRAM = PROGRAMS / "run_node.py"
 
@@ -55,9 +55,9 @@ def test_a_node_that_is_alone_names_the_others_and_ends_on_ctrl_c_without_a_trac
 def test_a_program_that_has_set_up_logging_keeps_its_own(tmp_path: Path) -> None:
     program = f"""
 import logging, sys
-from harness import quick_config
+from support.harness import quick_config
 from raftify_ffi import run
-from stores import KeyValue
+from support.state_machines.stores import KeyValue
 
 if sys.argv[1:]:
     logging.basicConfig(format="mine: %(message)s", level=logging.INFO)
@@ -140,9 +140,9 @@ def test_what_main_raises_is_raised_once_the_node_has_ended(tmp_path: Path, erro
 def test_a_second_ctrl_c_ends_a_program_at_once_that_does_not_end(tmp_path: Path) -> None:
     program = f"""
 import asyncio
-from harness import quick_config
+from support.harness import quick_config
 from raftify_ffi import run
-from stores import KeyValue
+from support.state_machines.stores import KeyValue
 
 async def main(raft):
     print("up", flush=True)

@@ -6,8 +6,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from helpers.node.shutdown import threads_end_with_their_test as threads_end_with_their_test
-from scripts import run_program
+from support.node.shutdown import threads_end_with_their_test as threads_end_with_their_test
+from support.running.scripts import run_program
 
 
 def test_threads_that_leave_their_clients_behind_do_not_free_them_twice(tmp_path: Path) -> None:

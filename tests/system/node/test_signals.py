@@ -13,15 +13,15 @@ import sys
 from pathlib import Path
 
 import pytest
-from child_environment import environment
-from harness import one_node, quick_config
-from locations import PROGRAMS
-from polling import TIMEOUT
-from scripts import run_program
-from stores import KeyValue
 
 from raftify_ffi import Raft, Replicated, command, query
 from raftify_ffi._util.threads import start_callback
+from support.harness import one_node, quick_config
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.scripts import run_program
+from support.state_machines.stores import KeyValue
 
 PROGRAM = PROGRAMS / "default_sigpipe.py"
 TASKS = Path("/proc/self/task")

@@ -6,12 +6,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, quick_config
-from processes import run_command
-from skips import need
-from stores import KeyValue
 
 from raftify_ffi import Raft, TlsConfig, TlsError
+from support.harness import free_addrs, quick_config
+from support.plugins.skips import need
+from support.running.processes import run_command
+from support.state_machines.stores import KeyValue
 
 MAKE_PAIR = """
 set -e

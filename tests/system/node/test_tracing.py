@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from doc_examples import workspace_in
-from processes import free_ports, run_command
+
+from support.running.doc_examples import workspace_in
+from support.running.processes import free_ports, run_command
 
 PROGRAM = """
 import array, asyncio, json, socket, sys

@@ -6,8 +6,9 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
-from locations import ROOT
-from processes import free_ports, run_command
+
+from support.locations import ROOT
+from support.running.processes import free_ports, run_command
 
 pytestmark = [pytest.mark.deep, pytest.mark.xdist_group("audit"), pytest.mark.hangs_after(600)]
 

@@ -19,13 +19,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from example_clusters import Cluster, Program, is_answer, is_ok
-from installed import ROOT, TARGET, example
-from processes import free_ports, run_command
-from skips import need, not_applicable
-from wheels import installed, new_environment, smoke
 
 from raftify_ffi._ffi.library import lib
+from support.infrastructure.installed_library import ROOT, TARGET, example
+from support.infrastructure.wheels import installed, new_environment, smoke
+from support.plugins.skips import need, not_applicable
+from support.running.example_clusters import Cluster, Program, is_answer, is_ok
+from support.running.processes import free_ports, run_command
 
 RELEASE = ROOT / "dist" / "release"
 

@@ -11,9 +11,10 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from installed import ROOT, TARGET, example, install
-from processes import free_ports, run_command
-from skips import need
+
+from support.infrastructure.installed_library import ROOT, TARGET, example, install
+from support.plugins.skips import need
+from support.running.processes import free_ports, run_command
 
 # The static library is built once, by the process that also builds the example in C with it.
 pytestmark = [

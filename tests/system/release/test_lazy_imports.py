@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Annotated
 
 import pytest
-from processes import run_command
 
 import raftify_ffi
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._replicated.definition.replicated import interface_of, layout_of, signature_of
 from raftify_ffi.cli import _app
+from support.running.processes import run_command
 
 #: What a client never needs, by module or package.
 NODE_MODULES = {

@@ -19,14 +19,14 @@ from importlib.metadata import distributions, version
 from pathlib import Path, PurePosixPath
 
 import pytest
-from installed import example
-from locations import ROOT
-from processes import free_ports, run_command
-from skips import need, not_applicable
-from wheels import built_wheel, installed, new_environment, run, smoke
 
 import raftify_ffi
 from raftify_ffi._util.package_files import LIBRARY
+from support.infrastructure.installed_library import example
+from support.infrastructure.wheels import built_wheel, installed, new_environment, run, smoke
+from support.locations import ROOT
+from support.plugins.skips import need, not_applicable
+from support.running.processes import free_ports, run_command
 
 OLDEST, NEWEST = 10, 14
 #: Everything that a plain install brings along.

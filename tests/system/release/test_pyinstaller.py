@@ -7,9 +7,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from locations import PROGRAMS, ROOT
-from processes import free_ports, run_command
-from wheels import built_wheel, new_environment, run
+
+from support.infrastructure.wheels import built_wheel, new_environment, run
+from support.locations import PROGRAMS, ROOT
+from support.running.processes import free_ports, run_command
 
 pytestmark = [pytest.mark.deep, pytest.mark.xdist_group("pyinstaller"), pytest.mark.hangs_after(1200)]
 

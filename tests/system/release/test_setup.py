@@ -13,10 +13,11 @@ import zipfile
 
 import pytest
 import trustme
-from locations import ROOT
-from package_index import TOKEN, USER, serving_index
-from processes import free_ports, run_command
-from skips import need
+
+from support.infrastructure.package_index import TOKEN, USER, serving_index
+from support.locations import ROOT
+from support.plugins.skips import need
+from support.running.processes import free_ports, run_command
 
 PACKAGES = ["for_running", "for_testing_extra", "for_build", "for_test"]
 PYPROJECT = """

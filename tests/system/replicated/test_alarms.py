@@ -2,11 +2,10 @@
 
 import time
 
-from helpers.replicated.alarms import Guests, House, have_left
-from leader_failures import Failure
-from polling import until
-
 from raftify_ffi.testing import RaftClusters, call, check
+from support.plugins.leader_failures import Failure
+from support.polling import until
+from support.replicated.alarms import Guests, House, have_left
 
 
 def test_alarms_pass_the_test_kit() -> None:

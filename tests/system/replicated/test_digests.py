@@ -7,12 +7,13 @@ import os
 import subprocess
 import sys
 
-from digest_passes import differences
-from generated_types import Typed, fingerprint, types
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
-from locations import PROGRAMS
-from machines import Replica, holder_of
+
+from support.locations import PROGRAMS
+from support.replicated.digest_passes import differences
+from support.replicated.generated_types import Typed, fingerprint, types
+from support.replicated.replica import Replica, holder_of
 
 SEEDS = int(os.environ.get("DIGEST_SEEDS", "2"))
 

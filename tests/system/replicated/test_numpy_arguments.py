@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 
 import pytest
-from harness import one_node
 
 from raftify_ffi import ApplyError, Config, InvalidArgument, Json, Replicated, command, query
+from support.harness import one_node
 
 
 @dataclass

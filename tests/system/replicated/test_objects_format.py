@@ -9,13 +9,13 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from harness import nodes_in_one_loop
-from helpers.replicated.objects_format import Count, rows
-from helpers.replicated.objects_format import accounts as accounts
-from processes import free_ports, run_command
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._replicated.definition.replicated import interface_of
+from support.harness import nodes_in_one_loop
+from support.replicated.objects_format import Count, rows
+from support.replicated.objects_format import accounts as accounts
+from support.running.processes import free_ports, run_command
 
 
 def test_the_program_of_the_guide_runs_as_it_is_shown(tmp_path: Path, accounts: ModuleType) -> None:

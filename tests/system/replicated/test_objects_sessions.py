@@ -7,14 +7,14 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from harness import nodes_in_one_loop, one_node, wait_settled
-from leader_failures import Failure
-from members import Member, cluster_of
-from stores import Purses
 
 from raftify_ffi import InvalidConfig, NotLeader
 from raftify_ffi._ffi.offline import inspect
 from raftify_ffi.testing import RaftClusters
+from support.faults.driven_nodes import Member, cluster_of
+from support.harness import nodes_in_one_loop, one_node, wait_settled
+from support.plugins.leader_failures import Failure
+from support.state_machines.stores import Purses
 
 
 async def test_leaders_fail_under_load_and_each_call_of_the_others_counts_once(

@@ -7,10 +7,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness import ProcessCluster, serve
-from processes import CLI, run_command
 
 from raftify_ffi import ProposalTooLarge, kit
+from support.harness import ProcessCluster, serve
+from support.running.processes import CLI, run_command
 
 MIB = 1 << 20
 

@@ -14,17 +14,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import ProcessCluster, ProcessNode, serve
-from leader_failures import Failure
-from plain_sqlite import PlainSqlite, bundled_version_environment
-from polling import TIMEOUT, until
-from skips import not_applicable
-from sqlite_clusters import pages_of, stores
 
 from raftify_ffi import MembershipError, RaftServiceClient, Refused
 from raftify_ffi._sql.node_store import SqlNodeStore
 from raftify_ffi.kit import Database, Rows, SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import ProcessCluster, ProcessNode, serve
+from support.plugins.leader_failures import Failure
+from support.plugins.skips import not_applicable
+from support.polling import TIMEOUT, until
+from support.sql.clusters import pages_of, stores
+from support.sql.plain_sqlite import PlainSqlite, bundled_version_environment
 
 TABLES = ("users", "orders", "items")
 Statement = tuple[str, list[Any]]

@@ -12,12 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from full_disks import Filler
-from harness import LoopCluster, one_node
-from helpers.sql.sqlite_disk import CREATE, NUMBERS, REWRITE, insert, share, wal_bytes
-from limited_nodes import SERVE_SQL, LimitedNodes
-from polling import TIMEOUT, until
-from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi import Closed, DiskFull, QuotaExceeded, Refused, connect_blocking
 from raftify_ffi._capacity.host import disk_size
@@ -30,6 +24,12 @@ from raftify_ffi._sql.node.pages import disk as disk_keeper
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.cli._status import assess
 from raftify_ffi.kit import SqliteStore
+from support.faults.limited_nodes import SERVE_SQL, LimitedNodes
+from support.harness import LoopCluster, one_node
+from support.plugins.full_disks import Filler
+from support.polling import TIMEOUT, until
+from support.sql.disk import CREATE, NUMBERS, REWRITE, insert, share, wal_bytes
+from support.sql.store_driver import TIME, Alone, copied, opened
 
 PLAN = DiskPlan(64 * MIB)
 PINNED = "another process keeps a read transaction open"

@@ -10,19 +10,19 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from cli_runner import raftify_cli
-from harness import free_addrs, one_node, quick_config
-from helpers.sql.sqlite_extensions import SEARCH, WRITES, insert
-from helpers.sql.sqlite_extensions import vec as vec
-from leader_failures import Failure
-from polling import TIMEOUT
-from skips import need
-from sqlite_clusters import connect
 
 from raftify_ffi import Raft
 from raftify_ffi._ffi.offline import rebuild
 from raftify_ffi.kit import Database, SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs, one_node, quick_config
+from support.plugins.leader_failures import Failure
+from support.plugins.skips import need
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
+from support.sql.clusters import connect
+from support.sql.extensions import SEARCH, WRITES, insert
+from support.sql.extensions import vec as vec
 
 
 class Plain(NamedTuple):

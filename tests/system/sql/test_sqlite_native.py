@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from helpers.sql.sqlite_native import SCHEMA, SEEDS
-from helpers.sql.sqlite_native import db as db
-from native_sql import NativeSql, command
-from plain_sqlite import PlainSqlite, bundled_version_environment
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.node.pages.library import NeedsThread
+from support.sql.native import SCHEMA, SEEDS
+from support.sql.native import db as db
+from support.sql.native_sql import NativeSql, command
+from support.sql.plain_sqlite import PlainSqlite, bundled_version_environment
 
 VALUES = (None, 0, 1, 2, 3, -129, 1 << 40, -(1 << 63), 1.5, -0.0, "", "a", "é\0z", "x" * 300, b"", b"\xff\0")
 

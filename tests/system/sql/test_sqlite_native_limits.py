@@ -8,8 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from native_sql import NativeSql, native_sql
-from processes import run_command
+
+from support.locations import TESTS
+from support.running.processes import run_command
+from support.sql.native_sql import NativeSql, native_sql
 
 
 @pytest.fixture
@@ -33,7 +35,7 @@ def test_djangos_functions_can_be_registered(db: NativeSql) -> None:
 FORKS = """
 import os, sys
 from pathlib import Path
-from native_sql import native_sql
+from support.sql.native_sql import native_sql
 from raftify_ffi import Closed
 
 with native_sql(Path(sys.argv[1])) as db:
@@ -53,6 +55,6 @@ with native_sql(Path(sys.argv[1])) as db:
 
 
 def test_a_forked_child_cannot_touch_its_parents_database_but_can_open_its_own(tmp_path: Path) -> None:
-    support = f"import sys; sys.path.insert(0, {str(Path(sys.modules['native_sql'].__file__ or '').parent)!r})"
+    support = f"import sys; sys.path.insert(0, {str(TESTS)!r})"
     done = run_command([sys.executable, "-c", support + FORKS, str(tmp_path)], tmp_path)
     assert done.stdout == "[[(1,)]]\n[(2,)]\n", done.stderr

@@ -9,7 +9,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from native_sql import native_sql
+
+from support.sql.native_sql import native_sql
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs open file description locks")
 

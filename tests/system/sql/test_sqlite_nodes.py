@@ -12,14 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from child_environment import environment
-from cli_runner import raftify_cli
-from doc_examples import blocks_of
-from harness import free_addrs, one_node, quick_config
-from locations import PROGRAMS
-from polling import TIMEOUT
-from processes import Process, free_ports, run_command
-from sqlite_clusters import rows_of, stores
 
 from raftify_ffi import (
     InvalidArgument,
@@ -30,6 +22,14 @@ from raftify_ffi import (
 )
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs, one_node, quick_config
+from support.locations import PROGRAMS
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.cli_runner import raftify_cli
+from support.running.doc_examples import blocks_of
+from support.running.processes import Process, free_ports, run_command
+from support.sql.clusters import rows_of, stores
 
 #: Some tests start several programs, one after the other.
 pytestmark = pytest.mark.hangs_after(600)

@@ -7,15 +7,15 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from full_disks import Filler
-from harness import ProcessCluster, one_node, serve
-from polling import TIMEOUT
 
 from raftify_ffi import (
     RaftServiceClient,
     Refused,
 )
 from raftify_ffi.kit import SqliteStore
+from support.harness import ProcessCluster, one_node, serve
+from support.plugins.full_disks import Filler
+from support.polling import TIMEOUT
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
 

@@ -7,15 +7,15 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT, until
-from processes import Process
 
 from raftify_ffi import RaftServiceClient
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.running.processes import Process
 
 #: Longer than any test, so that no timeout can release the lock.
 NEVER_S = 3600.0

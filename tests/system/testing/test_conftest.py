@@ -4,14 +4,15 @@ import signal
 import sys
 
 import pytest
-from child_environment import environment
-from locations import ROOT
-from polling import TIMEOUT
-from processes import Process
+
+from support.locations import ROOT
+from support.polling import TIMEOUT
+from support.running.child_environment import environment
+from support.running.processes import Process
 
 SUITE = """
 import asyncio
-from stores import KeyValue
+from support.state_machines.stores import KeyValue
 
 async def test_waits(raft_cluster):
     await raft_cluster(KeyValue)

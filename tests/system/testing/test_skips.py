@@ -8,12 +8,13 @@ import sys
 from pathlib import Path
 
 import pytest
-from locations import ROOT, SUPPORT
-from processes import run_command
+
+from support.locations import ROOT, TESTS
+from support.running.processes import run_command
 
 SUITE = """
 import pytest
-from skips import need, not_applicable
+from support.plugins.skips import need, not_applicable
 
 @pytest.fixture
 def tool(): need("no-such-tool")
@@ -49,16 +50,26 @@ def test_expected_failure(): assert False
 def test_a_missing_tool_is_a_failure_only_in_ci(tmp_path: Path, ci: str, totals: str, failed: set[str]) -> None:
     (tmp_path / "test_suite.py").write_text(SUITE)
     (tmp_path / "test_import.py").write_text("import pytest\npytest.importorskip('no_such_package')")
-    (tmp_path / "test_version.py").write_text("import skips\nskips.not_applicable('another Python')")
-    environment = {**os.environ, "CI": ci, "PYTHONPATH": str(SUPPORT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "skips", "--continue-on-collection-errors", "--color=no"]
+    (tmp_path / "test_version.py").write_text(
+        "from support.plugins import skips\nskips.not_applicable('another Python')"
+    )
+    environment = {**os.environ, "CI": ci, "PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-p",
+        "support.plugins.skips",
+        "--continue-on-collection-errors",
+        "--color=no",
+    ]
     done = run_command(command, tmp_path, environment)
     assert totals in done.stdout
     assert set(re.findall(r"^(?:FAILED|ERROR) (?:\S+::)?(\S+)", done.stdout, re.MULTILINE)) == failed
 
 
 def test_this_suite_enforces_the_rule(pytestconfig: pytest.Config) -> None:
-    assert pytestconfig.pluginmanager.has_plugin("skips")
+    assert pytestconfig.pluginmanager.has_plugin("support.plugins.skips")
 
 
 def test_no_skipif_mark_looks_for_a_tool() -> None:

@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from stores import AsyncKeyValue, KeyValue, Rows
 
 from raftify_ffi import Applied, InvalidArgument, Refused, Replicated, command, query
 from raftify_ffi.testing import CheckFailed, call, check
+from support.state_machines.stores import AsyncKeyValue, KeyValue, Rows
 
 COUNTED: list[int] = []
 

@@ -7,11 +7,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from doc_examples import blocks
-from locations import ROOT
-from processes import run_command
 
 import raftify_ffi
+from support.locations import ROOT
+from support.running.doc_examples import blocks
+from support.running.processes import run_command
 
 ACCOUNTS = next(
     block.text for block in blocks(ROOT / "docs" / "guides" / "objects.md") if block.directive == "save accounts.py"

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from applier_fakes import Clock
 
 from raftify_ffi import StateDigest
 from raftify_ffi._apply import digests
 from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._ffi.logs import NodeLog
 from raftify_ffi._model.store_requests import DigestRequest
+from support.node.applier_fakes import Clock
 
 
 async def test_a_slice_is_reported_at_ten_times_its_cost_only_while_the_node_is_busy(

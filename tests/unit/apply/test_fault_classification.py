@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from skips import not_applicable
 
 from raftify_ffi._apply.faults import is_node_fault
+from support.plugins.skips import not_applicable
 
 FULL = OSError(errno.ENOSPC, "No space left on device")
 MISSING = FileNotFoundError(errno.ENOENT, "No such file or directory", "ann.txt")

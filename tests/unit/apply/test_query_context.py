@@ -5,10 +5,10 @@ import math
 from contextvars import ContextVar, copy_context
 
 import pytest
-from harness import one_node, quick_config
 
 from raftify_ffi import Raft, RaftServiceClient, Replicated, query
 from raftify_ffi._apply import query_threads
+from support.harness import one_node, quick_config
 
 TENANT = ContextVar("tenant", default="public")
 TENANTS = ["ann", "bob", "eve"]

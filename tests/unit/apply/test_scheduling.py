@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from applier_fakes import Clock, Node, Store, batch
 
 from raftify_ffi._apply import applier as _applier
 from raftify_ffi._apply import scheduler
@@ -14,6 +13,7 @@ from raftify_ffi._apply.applier import Applier
 from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._bridge.completions import Waiters
 from raftify_ffi._ffi.logs import NodeLog
+from support.node.applier_fakes import Clock, Node, Store, batch
 
 
 class AsyncStore(Store):

@@ -12,11 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deadlines import times_out
-from harness import one_node
-from helpers.apply.slow_queries import Gate, Purse
-from helpers.apply.slow_queries import gate as gate
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     Closed,
@@ -27,6 +22,11 @@ from raftify_ffi import (
 )
 from raftify_ffi._apply import query_threads
 from raftify_ffi._apply.query_threads import SLOW_QUERY_ADVICE
+from support.harness import one_node
+from support.node.slow_queries import Gate, Purse
+from support.node.slow_queries import gate as gate
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT, until
 
 
 async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_what_to_do(

@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
-from harness import quick_config
-from stores import KeyValue
 
 from raftify_ffi import Raft, SnapshotFailed
+from support.harness import quick_config
+from support.state_machines.stores import KeyValue
 
 
 class Streamed(KeyValue):

@@ -4,11 +4,11 @@ import io
 from dataclasses import replace
 
 import pytest
-from archive_objects import PERIOD, fill, spans
 
 from raftify_ffi import CorruptData, FormatTooNew
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.layout import Period
+from support.archive.objects import PERIOD, fill, spans
 
 
 @pytest.fixture

@@ -6,11 +6,11 @@ import shutil
 from pathlib import Path
 
 import pytest
-from cli_runner import answer, failure, raftify_cli
 
 from raftify_ffi._archive.catalog import open_destination
 from raftify_ffi._archive.layout import Period, key_of
 from raftify_ffi.cli._exit import ExitCode
+from support.running.cli_runner import answer, failure, raftify_cli
 
 pytestmark = pytest.mark.xdist_group("archive_commands")
 

@@ -4,12 +4,12 @@ import os
 import stat
 
 import pytest
-from helpers.archive.archive_destinations import s3_server as s3_server
-from helpers.archive.archive_destinations import s3_url as s3_url
 
 from raftify_ffi import InvalidConfig, StorageError
 from raftify_ffi._archive.catalog import open_destination
 from raftify_ffi._util.scratch import scratch_directory
+from support.archive.destinations import s3_server as s3_server
+from support.archive.destinations import s3_url as s3_url
 
 pytestmark = pytest.mark.xdist_group("archive_destinations")
 

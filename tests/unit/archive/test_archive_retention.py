@@ -4,11 +4,11 @@ import math
 import random
 
 import pytest
-from archive_objects import fill, spans
 
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.layout import Period
 from raftify_ffi._archive.retention import expire
+from support.archive.objects import fill, spans
 
 OLD, CURRENT = Period(10, "aa", "aa", "start"), Period(50, "aa", "aa", "gap")
 

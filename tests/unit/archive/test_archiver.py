@@ -14,13 +14,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from cli_runner import failure, raftify_cli
-from harness import free_addrs
-from helpers.archive.archiver import archived, archiving, commands_in, reasons, write
-from helpers.archive.archiver import catalog as catalog
-from helpers.archive.archiver import destination as destination
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import HistoryLost, RaftServiceClient, StorageError
 from raftify_ffi._archive import archiver as archiver_module
@@ -31,6 +24,13 @@ from raftify_ffi._archive.directory import Directory
 from raftify_ffi._archive.follower import now_us
 from raftify_ffi._ffi.offline import check
 from raftify_ffi.cli._exit import ExitCode
+from support.archive.archiver import archived, archiving, commands_in, reasons, write
+from support.archive.archiver import catalog as catalog
+from support.archive.archiver import destination as destination
+from support.harness import free_addrs
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import failure, raftify_cli
+from support.state_machines.stores import KeyValue
 
 
 async def test_killed_and_concurrent_archivers_write_one_unbroken_period(raft_cluster, destination, catalog, tmp_path):

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from helpers.bridge.blocked_loops import blocked
-from helpers.bridge.blocked_loops import home as home
-from stores import KeyValue
 
 from raftify_ffi import Closed, Raft, RaftError, RaftServiceClient, RaftTimeout
 from raftify_ffi._bridge import registry
+from support.harness import one_node
+from support.node.blocked_loops import blocked
+from support.node.blocked_loops import home as home
+from support.state_machines.stores import KeyValue
 
 #: The calls, each with what is known of its outcome when it ends.
 CALLS: dict[str, tuple[Callable[[Raft[Any], float], Any], bool | None]] = {

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from polling import until
-from stores import KeyValue
 
 from raftify_ffi import Raft, Role
 from raftify_ffi._bridge import bridge as _bridge
 from raftify_ffi._bridge import registry
 from raftify_ffi._util import threads as _threads
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import until
+from support.state_machines.stores import KeyValue
 
 pytestmark = pytest.mark.smoke
 

@@ -10,9 +10,6 @@ import weakref
 from contextlib import asynccontextmanager, closing
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from polling import eventually, until
-from stores import KeyValue
 
 from raftify_ffi import (
     ApplyError,
@@ -31,6 +28,9 @@ from raftify_ffi import (
     query,
 )
 from raftify_ffi._sql.local import queries as local_queries
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import eventually, until
+from support.state_machines.stores import KeyValue
 
 MAX_SIZE = 1 << 16
 TOO_LARGE = bytes(2 * MAX_SIZE)

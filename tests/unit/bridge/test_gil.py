@@ -3,8 +3,9 @@
 import sys
 
 import pytest
-from harness import one_node
-from stores import KeyValue
+
+from support.harness import one_node
+from support.state_machines.stores import KeyValue
 
 
 async def test_ctrl_c_during_the_conversion_of_arguments_stays_a_keyboard_interrupt(tmp_path):

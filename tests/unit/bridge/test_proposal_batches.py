@@ -3,10 +3,10 @@
 import asyncio
 
 import pytest
-from harness import one_node
 
 from raftify_ffi import Replicated, command
 from raftify_ffi._ffi.node import NativeNode
+from support.harness import one_node
 
 
 class Counter(Replicated):

@@ -5,9 +5,9 @@ import shlex
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
 
 from raftify_ffi._ffi.library import ABI_VERSION
+from support.running.cli_runner import raftify_cli
 
 
 def flags(directory, *options):

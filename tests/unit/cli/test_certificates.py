@@ -6,14 +6,14 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from harness import nodes_in_one_loop
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import RaftServiceClient, TlsConfig
 from raftify_ffi.cli._certificates import Authority, parse_hosts
 from raftify_ffi.cli._exit import CliError
+from support.harness import nodes_in_one_loop
+from support.polling import TIMEOUT
+from support.running.cli_runner import raftify_cli
+from support.state_machines.stores import KeyValue
 
 
 def tls_init(directory: Path, *hosts: str, output: str = "json") -> subprocess.CompletedProcess[str]:

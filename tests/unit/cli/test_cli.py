@@ -12,10 +12,6 @@ from typing import Any
 
 import click
 import pytest
-from cli_runner import failure, raftify_cli, status_of, unreachable
-from deadlines import growing_timeouts
-from helpers.cli.cli import DECODER
-from processes import free_ports
 from rich.console import Console
 
 import raftify_ffi
@@ -25,6 +21,10 @@ from raftify_ffi.cli._app import app
 from raftify_ffi.cli._cluster import parse_addr, split_addrs
 from raftify_ffi.cli._exit import CliError, ExitCode, code_of
 from raftify_ffi.cli._status import View, heard_since, status_table
+from support.client.cli import DECODER
+from support.plugins.deadlines import growing_timeouts
+from support.running.cli_runner import failure, raftify_cli, status_of, unreachable
+from support.running.processes import free_ports
 
 # ---- nothing there
 

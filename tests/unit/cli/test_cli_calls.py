@@ -14,9 +14,6 @@ from uuid import UUID
 
 import msgspec
 import pytest
-from cli_runner import answer, failure, raftify_cli
-from helpers.cli.cli_calls import Bank, Colour, Point
-from parts import Shop
 from typing_extensions import NotRequired, TypedDict
 
 from raftify_ffi import Json, RaftTimeout, Replicated, command
@@ -27,6 +24,9 @@ from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi.cli import _calls, _decode, _queues
 from raftify_ffi.cli._exit import CliError, ExitCode, outcome_hint
 from raftify_ffi.testing import RaftClusters
+from support.client.cli_calls import Bank, Colour, Point
+from support.running.cli_runner import answer, failure, raftify_cli
+from support.state_machines.classes_with_parts import Shop
 
 
 class Options(TypedDict):

@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from certificates import Authority
-from harness import quick_config
-from polling import TIMEOUT
 
 from raftify_ffi import Raft, kit
 from raftify_ffi.cli._app import execute
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit._common import paging
 from raftify_ffi.testing import RaftClusters, free_ports
+from support.harness import quick_config
+from support.infrastructure.certificates import Authority
+from support.polling import TIMEOUT
 
 
 async def output_of(line: str, capsys: pytest.CaptureFixture[str]) -> Any:

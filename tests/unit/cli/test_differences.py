@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli_runner import status_of
-
 from raftify_ffi.cli._status import View, explained
+from support.running.cli_runner import status_of
 
 
 def view(**changes: Any) -> View:

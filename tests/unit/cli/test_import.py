@@ -9,13 +9,13 @@ import shutil
 from pathlib import Path
 
 import pytest
-from cli_runner import answer, raftify_cli
-from harness import free_addrs, quick_config
-from locations import DATA
-from polling import TIMEOUT
 
 from raftify_ffi import Raft
 from raftify_ffi.cli._exit import ExitCode
+from support.harness import free_addrs, quick_config
+from support.locations import DATA
+from support.polling import TIMEOUT
+from support.running.cli_runner import answer, raftify_cli
 
 UPSTREAM = DATA / "upstream" / "pairs"
 

@@ -2,10 +2,9 @@
 
 import asyncio
 
-from helpers.cli.kit_cli_coordination import cli as cli
-from helpers.cli.kit_cli_coordination import url as url
-
 from raftify_ffi import kit
+from support.client.kit_cli_coordination import cli as cli
+from support.client.kit_cli_coordination import url as url
 
 
 async def test_leases_are_listed_in_pages_inspected_and_broken(url, cli):

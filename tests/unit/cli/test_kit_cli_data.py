@@ -10,13 +10,13 @@ from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import pytest
-from helpers.cli.kit_cli_data import Cli
-from helpers.cli.kit_cli_data import cli as cli
 
 from raftify_ffi import Replicated, kit
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
+from support.client.kit_cli_data import Cli
+from support.client.kit_cli_data import cli as cli
 
 
 async def test_commands_for_dicts_and_queues_say_what_they_have_done(

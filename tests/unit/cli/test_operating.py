@@ -7,15 +7,14 @@ import logging
 from pathlib import Path
 from typing import Any
 
-from cli_runner import status_of, unreachable
-from deadlines import times_out
-from doc_examples import blocks_of
-from harness import free_addrs, quick_config
-from stores import KeyValue
-
 from raftify_ffi import NoLeader, Raft
 from raftify_ffi.cli._status import View
 from raftify_ffi.cli._watch import History
+from support.harness import free_addrs, quick_config
+from support.plugins.deadlines import times_out
+from support.running.cli_runner import status_of, unreachable
+from support.running.doc_examples import blocks_of
+from support.state_machines.stores import KeyValue
 
 PAGE = {
     block.directive: block.text

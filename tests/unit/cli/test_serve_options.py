@@ -8,7 +8,6 @@ from typing import Any
 
 import click
 import pytest
-from processes import free_ports
 
 from raftify_ffi import Config
 from raftify_ffi._model.config import table_of
@@ -17,6 +16,7 @@ from raftify_ffi.cli._app import execute
 from raftify_ffi.cli._exit import CliError
 from raftify_ffi.cli._serve import COMMANDS
 from raftify_ffi.cli._serve_options import id_from_hostname
+from support.running.processes import free_ports
 
 
 @pytest.fixture(autouse=True)

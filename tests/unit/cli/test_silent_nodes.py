@@ -8,12 +8,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from leader_failures import Failure
-from sqlite_clusters import stores
 
 from raftify_ffi.cli._cluster import first_alive
 from raftify_ffi.testing import RaftClusters
+from support.plugins.leader_failures import Failure
+from support.running.cli_runner import raftify_cli
+from support.sql.clusters import stores
 
 NEVER_S = 86_400
 

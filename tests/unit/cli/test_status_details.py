@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 
 import pytest
-from cli_runner import status_of, unreachable
 
 from raftify_ffi.cli import _render
 from raftify_ffi.cli._status import View, explained, status_table
+from support.running.cli_runner import status_of, unreachable
 
 DAY = 86_400
 

@@ -17,10 +17,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from blocking_accounts import Accounts
-from harness import free_addrs
-from polling import TIMEOUT
-from stores import KeyValue
 
 import raftify_ffi
 from raftify_ffi import (
@@ -41,6 +37,10 @@ from raftify_ffi._calls.selections import ClientAt, Within
 from raftify_ffi._client.blocking import BlockingAt, BlockingClient, BlockingMembers, BlockingWithin
 from raftify_ffi._model.members import MemberChanges
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs
+from support.polling import TIMEOUT
+from support.state_machines.blocking_accounts import Accounts
+from support.state_machines.stores import KeyValue
 
 
 class Tickets(Replicated):

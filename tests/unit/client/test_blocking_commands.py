@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from helpers.client.blocking_commands import Notes
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import Closed, InvalidArgument, Refused, connect_blocking
 from raftify_ffi._client.loop_thread import LoopThread, ThreadCall
 from raftify_ffi.testing import RaftClusters
+from support.client.blocking_commands import Notes
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 
 async def test_a_refused_command_is_not_sent_again(tmp_path: Path) -> None:

@@ -6,11 +6,11 @@ import pickle
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import free_addrs
-from polling import eventually
 
 from raftify_ffi import Closed, InvalidArgument, RaftTimeout, connect_blocking, kit
 from raftify_ffi._client.loop_thread import ThreadCall
+from support.harness import free_addrs
+from support.polling import eventually
 
 
 @pytest.fixture

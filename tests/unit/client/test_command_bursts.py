@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, one_node, quick_config
 from msgspec import msgpack
-from polling import TIMEOUT
 
 from raftify_ffi import Config, InvalidConfig, Overloaded, Raft, RaftServiceClient, Replicated, command
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import TIMEOUT
 
 MIB = 1 << 20
 #: The limits of a node with 256 MiB of memory.

@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import click
 import pytest
-from kit_clock import later
 
 from raftify_ffi import Config, InvalidArgument, InvalidConfig, RaftConfig, RaftServiceClient, RaftTimeout, Timed, kit
 from raftify_ffi._ffi.durations import to_seconds
 from raftify_ffi.cli import _app
+from support.kit.clock import later
 
 TIME_NAME = re.compile(r"(.*_)?(timeout|ttl|lease|delay|span|interval|seconds|retry_in|expires)|hung_.*")
 

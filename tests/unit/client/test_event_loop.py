@@ -6,10 +6,10 @@ import threading
 from contextlib import closing
 
 import pytest
-from polling import TIMEOUT
 
 from raftify_ffi._client import event_loop
 from raftify_ffi._client.event_loop import EventLoop
+from support.polling import TIMEOUT
 
 pytestmark = pytest.mark.smoke
 

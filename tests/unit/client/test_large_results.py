@@ -6,10 +6,10 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT, until
 
 from raftify_ffi import Config, InvalidConfig, RaftServiceClient, Replicated, ResultLost, command, query
+from support.harness import one_node
+from support.polling import TIMEOUT, until
 
 LIMIT = 1 << 20
 

@@ -9,10 +9,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from harness import one_node
-from helpers.client.queries import Answering, Purse
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import (
     ApplyError,
@@ -24,6 +20,10 @@ from raftify_ffi import (
     command,
     query,
 )
+from support.client.queries import Answering, Purse
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 
 async def test_what_the_program_of_the_cluster_does_not_know_is_refused_by_name(tmp_path: Path) -> None:

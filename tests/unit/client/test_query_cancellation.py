@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import RaftError, RaftServiceClient, Replicated, query
 from raftify_ffi._apply import query_threads
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
 
 
 class Endless(KeyValue):

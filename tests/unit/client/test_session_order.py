@@ -8,12 +8,12 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import RaftServiceClient, RaftTimeout
 from raftify_ffi._ffi.offline import inspect
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 
 class DelayingProxy:

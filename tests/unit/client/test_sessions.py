@@ -6,9 +6,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from lossy_link import behind_a_lossy_way
 
 from raftify_ffi import ApplyError, ConnectionFailed, InvalidConfig, RaftServiceClient, RaftTimeout
+from support.faults.lossy_link import behind_a_lossy_way
 
 
 async def test_a_command_whose_answer_is_lost_counts_once_and_is_answered(tmp_path: Path, log_engine: str) -> None:

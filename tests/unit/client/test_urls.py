@@ -4,11 +4,11 @@ import asyncio
 from urllib.parse import urlencode
 
 import pytest
-from certificates import Authority
-from harness import free_addrs, one_node
 
 from raftify_ffi import InvalidConfig, RaftServiceClient, RaftTimeout, TlsConfig, connect_blocking, kit
 from raftify_ffi._model.url import ClusterUrl, parse_url
+from support.harness import free_addrs, one_node
+from support.infrastructure.certificates import Authority
 
 
 def test_a_url_has_nodes_a_prefix_certificates_and_a_timeout():

@@ -6,9 +6,6 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from helpers.client.watch import Counter
-from stores import KeyValue
 
 from raftify_ffi import (
     ApplyError,
@@ -17,6 +14,9 @@ from raftify_ffi import (
     RaftServiceClient,
     connect_blocking,
 )
+from support.client.watch import Counter
+from support.harness import one_node
+from support.state_machines.stores import KeyValue
 
 
 async def test_one_who_is_slow_skips_answers_and_gets_the_last(tmp_path: Path) -> None:

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
 
 from raftify_ffi import InvalidArgument, RaftError, RaftServiceClient, Refused, Replicated, command, kit, query
 from raftify_ffi.cli._app import execute
+from support.harness import one_node
 
 
 @dataclass

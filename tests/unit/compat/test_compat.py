@@ -8,10 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deadlines import times_out
-from harness import free_addrs, quick_config
-from helpers.compat.compat import HashStore, Log
-from polling import TIMEOUT
 
 import raftify_ffi
 from raftify_ffi import NoLeader, RaftServiceClient
@@ -25,6 +21,10 @@ from raftify_ffi.compat import (
     RaftConfig,
     Slogger,
 )
+from support.compat.raftify_py_stores import HashStore, Log
+from support.harness import free_addrs, quick_config
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT
 
 
 async def test_elsewhere_such_a_node_waits_and_says_how_it_is_joined(tmp_path: Path) -> None:

@@ -2,9 +2,9 @@
 
 import json
 
-from caught_errors import Catcher
-from locations import DATA
-from machines import Replica
+from support.compat.caught_errors import Catcher
+from support.locations import DATA
+from support.replicated.replica import Replica
 
 RECORDED = json.loads((DATA / "caught_errors.json").read_text(encoding="utf-8"))
 

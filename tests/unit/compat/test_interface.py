@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import interface
 import pytest
-from interface import changes
 
 from raftify_ffi._capacity.plan import MIB, DiskPlan, MemoryPlan
+from support.compat import interface
+from support.compat.interface import changes
 
 RECORDED = sorted(file.stem for file in interface.RECORDED.glob("*.txt"))
 

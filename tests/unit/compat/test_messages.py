@@ -7,11 +7,11 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, one_node
-from polling import TIMEOUT
 
 import raftify_ffi as r
 from raftify_ffi._legacy.eraftpb import encode_message
+from support.harness import free_addrs, one_node
+from support.polling import TIMEOUT
 
 # The field numbers and wire types of eraftpb.Message, written out by hand.
 ENCODED = [

@@ -2,11 +2,14 @@
 
 import asyncio
 import pickle
+import sys
 
 import pytest
-from harness import one_node
-from locations import DATA
-from pickled_values import ADDR, Reminders, values
+
+from support.compat import pickled_values
+from support.compat.pickled_values import ADDR, Reminders, values
+from support.harness import one_node
+from support.locations import DATA
 
 pytestmark = pytest.mark.smoke
 
@@ -14,6 +17,12 @@ RELEASES = ["5ebaf16", "f1f01b3", "57dec56", "9f031a1", "8c29328", "52cb4bf"]
 BEFORE_0_5_0 = ["6caa62d", *RELEASES[:4]]
 RECORDED = DATA / "pickles-5ebaf16.txt"
 PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
+
+
+@pytest.fixture(autouse=True)
+def _recorded_module_name(monkeypatch):
+    """The recorder runs as a script, so its pickles name it as a top-level module."""
+    monkeypatch.setitem(sys.modules, "pickled_values", pickled_values)
 
 
 @pytest.mark.parametrize("name", PICKLES)

@@ -15,12 +15,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from machines import Replica
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._replicated.definition.replicated import layout_of
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._dicts.items import Item
+from support.replicated.replica import Replica
 
 PARTS = [one for name in kit.__all__ if isinstance(one := getattr(kit, name), type) and issubclass(one, Replicated)]
 TABLES = [(part, name) for part in PARTS for name in layout_of(part).tables if not name.startswith("_")]

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from machines import Replica
 
 from raftify_ffi import Replicated, Timed, command, kit
 from raftify_ffi._replicated.versions.requested_format import requested_format
+from support.replicated.replica import Replica
 
 
 class Parts(Replicated):

@@ -8,11 +8,11 @@ from functools import cache
 from typing import Any
 
 import pytest
-import raftify_py
-from locations import ROOT
 
 from raftify_ffi import compat
 from raftify_ffi._legacy.aliases import OTHER_NAMES
+from support.compat import raftify_py
+from support.locations import ROOT
 
 RECORDED = ROOT / "tests" / "data" / "raftify-py"
 

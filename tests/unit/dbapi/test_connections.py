@@ -6,10 +6,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from harness import ProcessCluster, serve
-from processes import free_ports
 
 from raftify_ffi import dbapi
+from support.harness import ProcessCluster, serve
+from support.running.processes import free_ports
 
 pytestmark = pytest.mark.xdist_group("dbapi")
 

@@ -8,16 +8,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import SLOW_ELECTIONS, free_addrs, one_node, quick_config
-from helpers.dbapi.local_reads import COUNT, connected, run, until_local, warnings_in
-from helpers.dbapi.local_reads import patient as patient
-from polling import TIMEOUT, until
-from sqlite_clusters import stores
 
 from raftify_ffi import Raft, TlsConfig, dbapi
 from raftify_ffi.cli._certificates import Authority
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import SLOW_ELECTIONS, free_addrs, one_node, quick_config
+from support.polling import TIMEOUT, until
+from support.sql.clusters import stores
+from support.sql.local_reads import COUNT, connected, run, until_local, warnings_in
+from support.sql.local_reads import patient as patient
 
 # ---- results and errors --------------------------------------------------------------------------------------------------
 

@@ -10,10 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT
-from sql_spellings import SAVEPOINT_NAMES, Spellings
-from sqlite_store import opened
 
 from raftify_ffi import Refused, dbapi
 from raftify_ffi._sql.commands import write_statement
@@ -21,6 +17,10 @@ from raftify_ffi._sql.format import Action, write_request
 from raftify_ffi._sql.legacy.statements import KnownStatement
 from raftify_ffi._sql.syntax import Kind
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.sql.spellings import SAVEPOINT_NAMES, Spellings
+from support.sql.store_driver import opened
 
 INVALID = [
     *["COMMIT IMMEDIATE", "COMMIT t", "END TRANSACTION a b", "COMMIT TRANSACTION select", "COMM\u0131T", "BEGIN WORK"],

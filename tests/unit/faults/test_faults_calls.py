@@ -8,9 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node
-from helpers.faults.faults_calls import CALLS, SHORT
-from stores import Scripted
 
 from raftify_ffi import (
     Closed,
@@ -20,6 +17,9 @@ from raftify_ffi import (
     RaftError,
     RaftServiceClient,
 )
+from support.faults.calls import CALLS, SHORT
+from support.harness import free_addrs, one_node
+from support.state_machines.stores import Scripted
 
 
 async def test_a_client_that_reaches_nobody_says_so_in_time() -> None:

@@ -8,9 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import (
     Config,
@@ -20,6 +17,9 @@ from raftify_ffi import (
     RaftConfig,
     RaftError,
 )
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 
 class Generator(KeyValue):

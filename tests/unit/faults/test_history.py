@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from history import ABSENT, DONE, PRESENT, UNKNOWN, Look, Write, violations
+
+from support.faults.history import ABSENT, DONE, PRESENT, UNKNOWN, Look, Write, violations
 
 #: a and b came one after the other, and c beside b. d failed for certain, e is known to be
 #: committed, f died without an answer, and the outcome of g is unknown.

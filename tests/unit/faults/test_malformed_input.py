@@ -9,12 +9,12 @@ import random
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from strange import raises_nothing_but, texts
 
 from raftify_ffi import ApplyError, ClusterJoinTicket, Config, InvalidArgument, InvalidConfig, RaftError
 from raftify_ffi._errors import error_from_json
 from raftify_ffi._model.events import Event, event_from_json
+from support.faults.malformed_input import raises_nothing_but, texts
+from support.harness import one_node
 
 CASES = 2000
 TICKET = ClusterJoinTicket(4, "a:1", "b:2", {1: "b:2", 2: "c:3"}, 1, "ab").to_dict()  # type: ignore[arg-type]

@@ -3,9 +3,9 @@
 from dataclasses import replace
 
 import pytest
-from harness.settled import Settling
 
 from raftify_ffi import PeerStatus, Role, Status
+from support.harness.settled import Settling
 
 
 def status(node_id, **changes):

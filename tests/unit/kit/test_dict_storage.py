@@ -9,9 +9,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from digest_passes import differences
-from kit_clock import later
-from machines import Replica
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Timed
@@ -24,6 +21,9 @@ from raftify_ffi.kit import Dicts, Queues
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._dicts import history as dict_history
 from raftify_ffi.kit._dicts import state
+from support.kit.clock import later
+from support.replicated.digest_passes import differences
+from support.replicated.replica import Replica
 
 SEEDS = 3
 NAMES = ("", "a", "a\0", "b" * 40)

@@ -4,12 +4,12 @@ import asyncio
 import threading
 
 import pytest
-from polling import until
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, kit
 from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi._client.loop_thread import ThreadCall
 from raftify_ffi.kit._leases import breaks
+from support.polling import until
 
 
 @pytest.fixture

@@ -11,8 +11,6 @@ from datetime import datetime, timezone
 from typing import Any
 
 import pytest
-from helpers.kit.kit_bookkeeping import QUOTA, Leader
-from polling import TIMEOUT, until
 
 from raftify_ffi import QuotaExceeded, kit
 from raftify_ffi._replicated.definition.replicated import interface_of
@@ -20,6 +18,8 @@ from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._dicts import history
 from raftify_ffi.testing import RaftClusters
+from support.kit.bookkeeping import QUOTA, Leader
+from support.polling import TIMEOUT, until
 
 #: Each leaves something behind under a new name.
 USES: dict[str, Callable[[kit.Shared, str], Awaitable[object]]] = {

@@ -6,15 +6,15 @@ import random
 from typing import Any
 
 import pytest
-from helpers.kit.kit_bursts import HOUR, MIB, NAME, Cluster
-from helpers.kit.kit_bursts import cluster as cluster
-from kit_usage import OrdinaryUse
-from machines import Replica
 
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._queues.messages import New, Taker
+from support.kit.bursts import HOUR, MIB, NAME, Cluster
+from support.kit.bursts import cluster as cluster
+from support.kit.random_commands import OrdinaryUse
+from support.replicated.replica import Replica
 
 
 async def test_a_failed_job_keeps_the_start_of_its_reason_without_spare_memory(cluster: Cluster) -> None:

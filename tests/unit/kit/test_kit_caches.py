@@ -6,10 +6,6 @@ import asyncio
 from itertools import pairwise
 
 import pytest
-from helpers.kit.kit_caches import QUOTA, VALUE, fill
-from machines import Replica
-from polling import TIMEOUT
-from processes import free_ports
 
 from raftify_ffi import InvalidArgument, QuotaExceeded, Refused, kit
 from raftify_ffi._calls.calls import Path, beginning_of
@@ -18,6 +14,10 @@ from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi.kit import Dicts, SharedState
 from raftify_ffi.kit._dicts import caches
 from raftify_ffi.testing import RaftClusters
+from support.kit.caches import QUOTA, VALUE, fill
+from support.polling import TIMEOUT
+from support.replicated.replica import Replica
+from support.running.processes import free_ports
 
 
 def call(method, *arguments) -> bytes:

@@ -5,12 +5,12 @@ import random
 from contextlib import nullcontext
 
 import pytest
-from harness import free_addrs
-from machines import Replica
 
 from raftify_ffi import Raft, RaftTimeout, Refused, Replicated, kit
 from raftify_ffi._calls.calls import Path
 from raftify_ffi.kit._channels import state
+from support.harness import free_addrs
+from support.replicated.replica import Replica
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 import pytest
 from msgspec import msgpack
-from polling import TIMEOUT
 
 from raftify_ffi import Refused, Replicated, command, kit
 from raftify_ffi._capacity.object_sizes import command_memory, contents_of
@@ -30,6 +29,7 @@ from raftify_ffi.kit._prefixes import PrefixQuotas
 from raftify_ffi.kit._queues.messages import Held, New, Put, Taker
 from raftify_ffi.kit._queues.schedule import Times
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT
 
 MIB = 1 << 20
 SMALL_NODE = MemoryPlan(256 * MIB)

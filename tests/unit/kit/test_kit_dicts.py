@@ -1,7 +1,6 @@
 """Dicts, counters, sets and limits, without a cluster (docs/kit/dicts.md)."""
 
 import pytest
-from kit_clock import later
 
 from raftify_ffi import Refused
 from raftify_ffi.kit._counters import Counters
@@ -9,6 +8,7 @@ from raftify_ffi.kit._dicts.items import Item
 from raftify_ffi.kit._dicts.state import Dicts
 from raftify_ffi.kit._limiters.state import Limits
 from raftify_ffi.kit._sets import Sets
+from support.kit.clock import later
 
 
 def test_a_write_with_versions_changes_all_its_keys_or_none() -> None:

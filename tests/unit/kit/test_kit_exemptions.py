@@ -9,7 +9,6 @@ from itertools import product
 from typing import Any
 
 import pytest
-from machines import Replica
 
 from raftify_ffi import QuotaExceeded, Refused
 from raftify_ffi._capacity.plan import AMPLE_PLAN, MemoryPlan, NodePlan
@@ -23,6 +22,7 @@ from raftify_ffi.kit._common import declaration
 from raftify_ffi.kit._queues.messages import Held, New, Put, Taker
 from raftify_ffi.kit._queues.schedule import Times
 from raftify_ffi.kit._queues.zones import Zone
+from support.replicated.replica import Replica
 
 MIB = 1 << 20
 DAY = 86_400.0

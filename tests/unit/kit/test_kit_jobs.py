@@ -9,13 +9,13 @@ from datetime import datetime
 from typing import Any
 
 import pytest
-from harness import LoopCluster
-from polling import until
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, Refused, kit
 from raftify_ffi.kit import Queues, SharedState
 from raftify_ffi.kit._common.retry import with_retries
 from raftify_ffi.testing import RaftClusters
+from support.harness import LoopCluster
+from support.polling import until
 
 
 async def _workers(queue: Any, number: int) -> bool:

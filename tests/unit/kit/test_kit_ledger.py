@@ -8,15 +8,15 @@ import random
 import sys
 
 import pytest
-from helpers.kit.kit_ledger import Application
-from kit_usage import OrdinaryUse
-from machines import Replica
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._capacity import ledger
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi.kit import SharedState
+from support.kit.ledger import Application
+from support.kit.random_commands import OrdinaryUse
+from support.replicated.replica import Replica
 
 
 @pytest.mark.parametrize("part", ["counters", "limits"])

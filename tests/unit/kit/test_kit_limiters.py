@@ -5,13 +5,13 @@ import random
 from types import SimpleNamespace
 
 import pytest
-from harness import free_addrs
-from polling import until
 
 from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit
 from raftify_ffi._replicated.machine import machine
 from raftify_ffi.kit._limiters import handles
 from raftify_ffi.kit._limiters.schedule import permits_behind
+from support.harness import free_addrs
+from support.polling import until
 
 pytestmark = pytest.mark.smoke
 

@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from harness import LoopCluster
-from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, kit
 from raftify_ffi.kit import Leases, SharedState
 from raftify_ffi.testing import RaftClusters, free_ports
+from support.harness import LoopCluster
+from support.polling import TIMEOUT, until
 
 #: An address that no test connects to.
 NOBODY = f"127.0.0.1:{free_ports(1)[0]}"

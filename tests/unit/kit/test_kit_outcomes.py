@@ -6,16 +6,16 @@ import sys
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from deadlines import times_out
-from helpers.kit.kit_outcomes import cluster as cluster
-from helpers.kit.kit_outcomes import shared as shared
-from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, Timed, kit
 from raftify_ffi._calls.calls import Path, beginning_of
 from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi.kit import Queues
+from support.kit.outcomes import cluster as cluster
+from support.kit.outcomes import shared as shared
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT, until
 
 
 @pytest.mark.usefixtures("awaited_releases")

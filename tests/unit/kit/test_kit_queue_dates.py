@@ -3,11 +3,11 @@
 import random
 
 import pytest
-from kit_clock import later
 
 from raftify_ffi.kit._queues.job_store import JOBS_PER_ALARM
 from raftify_ffi.kit._queues.messages import New, Put
 from raftify_ffi.kit._queues.state import Queues
+from support.kit.clock import later
 
 
 def put_at(queues: Queues, seconds: float, key: str | None = None) -> int:

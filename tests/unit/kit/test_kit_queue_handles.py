@@ -7,11 +7,11 @@ from datetime import datetime
 from zoneinfo import ZoneInfo
 
 import pytest
-from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.kit import Queues, SharedState
 from raftify_ffi.kit._queues.messages import New, Taker
+from support.polling import TIMEOUT, until
 
 
 @dataclass

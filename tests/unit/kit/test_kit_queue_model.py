@@ -4,9 +4,6 @@ import random
 from dataclasses import dataclass
 
 import pytest
-from kit_clock import later
-from machines import Replica
-from queue_history import digest_of
 
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.definition.replicated import signature_of
@@ -18,6 +15,9 @@ from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._queues import job_store, pages
 from raftify_ffi.kit._queues.messages import STATES, Held, New, Put, Taker
 from raftify_ffi.kit._queues.pages import Pages
+from support.compat.queue_history import digest_of
+from support.kit.clock import later
+from support.replicated.replica import Replica
 
 SEEDS = 6
 QUEUES = ["a", "b", "c"]

@@ -4,12 +4,12 @@ import random
 import tracemalloc
 
 import pytest
-from kit_clock import later
 
 from raftify_ffi import Refused
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._queues.messages import Counts, New, Put, Taken, Taker
 from raftify_ffi.kit._queues.state import Queues
+from support.kit.clock import later
 
 
 class Texts(Rows[str, int, str]):

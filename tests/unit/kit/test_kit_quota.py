@@ -7,12 +7,12 @@ from functools import partial
 from typing import Any
 
 import pytest
-from polling import TIMEOUT, until
 
 from raftify_ffi import ProposalTooLarge, Refused, kit
 from raftify_ffi.kit import SharedState, _sets
 from raftify_ffi.kit._dicts import calls as dict_calls
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT, until
 
 
 async def test_one_large_call_is_split_or_rejected_before_it_is_logged(

@@ -6,7 +6,6 @@ import tracemalloc
 from collections.abc import Callable
 
 import pytest
-from machines import Replica
 
 from raftify_ffi import Replicated, Table, command
 from raftify_ffi._replicated.size import estimate
@@ -15,6 +14,7 @@ from raftify_ffi.kit._dicts import history as dict_history
 from raftify_ffi.kit._queues.messages import New, Taker
 from raftify_ffi.kit._queues.schedule import Times
 from raftify_ffi.kit._queues.zones import Zone
+from support.replicated.replica import Replica
 
 COUNT = 100
 HOURLY = Times((0,), tuple(range(24)), tuple(range(1, 32)), tuple(range(1, 13)), tuple(range(7)), False)

@@ -5,11 +5,11 @@ from dataclasses import replace
 from datetime import datetime, timezone
 
 import pytest
-from kit_simulator.profile import Fault, Profile
-from kit_simulator.run import run
 
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.testing import RaftClusters
+from support.simulators.kit.profile import Fault, Profile
+from support.simulators.kit.run import run
 
 CALM = {"error_chance": 0, "cancel_chance": 0, "depose_chance": 0, "min_latency": 0, "max_latency": 0.001}
 

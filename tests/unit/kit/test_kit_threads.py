@@ -7,13 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from polling import TIMEOUT
 
 from raftify_ffi import kit
 from raftify_ffi.kit import Leases, SharedState, _counters, _sets
 from raftify_ffi.kit._dicts import blocking as _blocking_dicts
 from raftify_ffi.kit._leases import blocking as _blocking_leases
 from raftify_ffi.kit._queues import blocking as _blocking_queues
+from support.polling import TIMEOUT
 
 BLOCKING = {
     name.removeprefix("Blocking"): getattr(module, name)

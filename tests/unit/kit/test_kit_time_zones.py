@@ -6,14 +6,14 @@ from datetime import datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 
 import pytest
-from kit_clock import later
-from machines import Replica
 
 from raftify_ffi import InvalidArgument, Refused
 from raftify_ffi.kit import Queues
 from raftify_ffi.kit._queues.cron import text_of_times, times_of
 from raftify_ffi.kit._queues.zone_lookup import zone_of
 from raftify_ffi.kit._queues.zones import Zone, next_time_in
+from support.kit.clock import later
+from support.replicated.replica import Replica
 
 #: `ZONE_EXAMPLES=300 pytest …` tries more.
 EXAMPLES = int(os.environ.get("ZONE_EXAMPLES", "8"))

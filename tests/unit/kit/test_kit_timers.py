@@ -3,12 +3,12 @@
 from datetime import datetime, timezone
 
 import pytest
-from kit_clock import later
 
 from raftify_ffi import InvalidArgument, Refused
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.schedule import Times, next_time
 from raftify_ffi.kit._queues.state import Queues
+from support.kit.clock import later
 
 HOUR = 3600.0
 

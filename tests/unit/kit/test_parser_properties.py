@@ -11,10 +11,8 @@ from typing import Any
 
 import click
 import pytest
-from helpers.kit.parser_properties import DAY, any_text, effect_of, made_of, repeatable, utc
 from hypothesis import example, given
 from hypothesis import strategies as st
-from kit_clock import later
 
 from raftify_ffi import InvalidArgument
 from raftify_ffi._ffi.timeouts import milliseconds
@@ -26,6 +24,8 @@ from raftify_ffi.kit._common.values import seconds_of, time_of
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.schedule import next_time
 from raftify_ffi.kit._queues.state import Queues
+from support.kit.clock import later
+from support.kit.parser_properties import DAY, any_text, effect_of, made_of, repeatable, utc
 
 # ---- SQL scripts -------------------------------------------------------------------------------------------------------
 

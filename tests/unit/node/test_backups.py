@@ -7,15 +7,15 @@ import os
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from harness import free_addrs, one_node
-from helpers.node.backups import Pairs, pair
 
 from raftify_ffi import (
     StorageError,
     WrongDirectory,
 )
 from raftify_ffi.cli._exit import ExitCode
+from support.harness import free_addrs, one_node
+from support.node.backups import Pairs, pair
+from support.running.cli_runner import raftify_cli
 
 
 async def test_a_backup_replaces_nothing_and_says_what_is_in_the_way(tmp_path: Path) -> None:

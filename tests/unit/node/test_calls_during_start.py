@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, quick_config
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import Closed, InvalidArgument, Raft, RaftTimeout
 from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._util.threads import join_all
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 
 class Slow(KeyValue):

@@ -4,11 +4,11 @@ import gc
 import weakref
 
 import pytest
-from harness import quick_config
-from polling import eventually, until
-from stores import KeyValue
 
 from raftify_ffi import Raft, Replicated, Table, command, query
+from support.harness import quick_config
+from support.polling import eventually, until
+from support.state_machines.stores import KeyValue
 
 
 class Notes(Replicated):

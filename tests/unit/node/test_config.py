@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from stores import KeyValue
 
 from raftify_ffi import Config, InitialRole, InvalidConfig, Peer, Peers, Raft, RaftConfig, ReadOnlyOption
 from raftify_ffi._ffi.config import NativeConfig
+from support.state_machines.stores import KeyValue
 
 BAD: list[tuple[str, dict[str, Any]]] = [
     ("tick_interval", {"tick_interval": 0.0}),

@@ -3,10 +3,10 @@
 import errno
 
 import pytest
-from harness import quick_config
-from polling import TIMEOUT
 
 from raftify_ffi import Closed, MachineFailed, Raft, Replicated, command, query
+from support.harness import quick_config
+from support.polling import TIMEOUT
 
 REASON = "the cause of the failure"
 

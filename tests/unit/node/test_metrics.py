@@ -8,13 +8,13 @@ import re
 from pathlib import Path
 
 import pytest
-from doc_examples import blocks
-from harness import free_addrs, one_node, quick_config
-from locations import ROOT
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import NoLeader, Raft
+from support.harness import free_addrs, one_node, quick_config
+from support.locations import ROOT
+from support.polling import TIMEOUT
+from support.running.doc_examples import blocks
+from support.state_machines.stores import KeyValue
 
 PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "metrics.md")}
 DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())

@@ -9,14 +9,14 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from helpers.node.monitoring_port import SECRET, monitored, samples, scrape
-from monitoring import request
-from polling import TIMEOUT
 
 from raftify_ffi import Config, Replicated, kit, run
 from raftify_ffi._monitor import kit_metrics, port, web
 from raftify_ffi._monitor.overview import Section
 from raftify_ffi.testing import RaftClusters
+from support.node.monitoring_port import SECRET, monitored, samples, scrape
+from support.node.monitoring_requests import request
+from support.polling import TIMEOUT
 
 
 def test_an_unusable_address_stops_the_node_before_it_writes_anything(tmp_path: Path) -> None:

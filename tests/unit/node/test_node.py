@@ -8,8 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
-from stores import KeyValue, Scripted
 
 from raftify_ffi import (
     Closed,
@@ -28,6 +26,8 @@ from raftify_ffi import (
     SnapshotTaken,
     wait_for_termination,
 )
+from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from support.state_machines.stores import KeyValue, Scripted
 
 pytestmark = pytest.mark.smoke
 

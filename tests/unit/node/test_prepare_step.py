@@ -6,9 +6,6 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from helpers.node.prepare_step import Heap, Names
-from polling import TIMEOUT, until
 
 from raftify_ffi import (
     InvalidArgument,
@@ -18,6 +15,9 @@ from raftify_ffi import (
     Refused,
 )
 from raftify_ffi._apply.byte_store import inspect_store
+from support.harness import one_node
+from support.node.prepare_step import Heap, Names
+from support.polling import TIMEOUT, until
 
 
 async def test_rejected_commands_are_not_logged_and_do_not_exhaust_a_session(tmp_path: Path) -> None:

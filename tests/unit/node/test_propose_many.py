@@ -8,14 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deadlines import growing_timeouts
-from harness import one_node
-from polling import TIMEOUT, until
-from stores import KeyValue, Scripted
 
 from raftify_ffi import ApplyError, Closed, InvalidArgument, ProposalTooLarge, RaftServiceClient, RaftTimeout
 from raftify_ffi._bridge.completions import TOKENS, Batch, Waiters
 from raftify_ffi._bridge.proposals import Outbox
+from support.harness import one_node
+from support.plugins.deadlines import growing_timeouts
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue, Scripted
 
 
 async def test_a_command_that_fails_is_told_in_its_place_or_raised_when_all_are_done(tmp_path: Path) -> None:

@@ -5,16 +5,16 @@ import decimal
 import threading
 
 import pytest
-from deadlines import times_out
-from harness import one_node
-from helpers.apply.slow_queries import Purse
-from helpers.apply.slow_queries import gate as gate
-from polling import TIMEOUT
 
 from raftify_ffi import ApplyError, Closed, RaftTimeout, Replicated, query
 from raftify_ffi._apply import query_threads
 from raftify_ffi._ffi.node import NativeNode
 from raftify_ffi._replicated.machine.machine import Machine
+from support.harness import one_node
+from support.node.slow_queries import Purse
+from support.node.slow_queries import gate as gate
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT
 
 
 class Calculator(Replicated):

@@ -6,11 +6,11 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, one_node
-from polling import TIMEOUT
-from stores import AsyncKeyValue, KeyValue, Scripted
 
 from raftify_ffi import RaftTimeout
+from support.harness import free_addrs, one_node
+from support.polling import TIMEOUT
+from support.state_machines.stores import AsyncKeyValue, KeyValue, Scripted
 
 
 async def test_no_apply_is_half_done_where_a_read_looks(tmp_path: Path) -> None:

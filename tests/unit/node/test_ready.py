@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from stores import KeyValue
 
 from raftify_ffi import Closed, Leadership, NoLeader, Raft
+from support.harness import free_addrs, one_node, quick_config
+from support.state_machines.stores import KeyValue
 
 
 async def test_a_node_that_has_ended_is_not_ready_any_more_and_knows_no_leader(tmp_path: Path) -> None:

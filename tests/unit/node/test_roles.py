@@ -7,11 +7,11 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from harness import one_node
 
 from raftify_ffi import Config, InvalidConfig, PermissionDenied, RaftServiceClient, TlsConfig, kit
 from raftify_ffi.cli._certificates import Authority
+from support.harness import one_node
+from support.running.cli_runner import raftify_cli
 
 
 def issue(directory: Path, role: str | None, days: int = 365) -> TlsConfig:

@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, quick_config
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import PeerStatus, Raft, Role, Status, run
 from raftify_ffi._node.wait_reason import awaited
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
+from support.state_machines.stores import KeyValue
 
 # ---- what it says
 

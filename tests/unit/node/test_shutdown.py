@@ -15,13 +15,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deadlines import times_out
-from harness import free_addrs, one_node, quick_config
-from helpers.node.shutdown import SOON, elsewhere, node
-from helpers.node.shutdown import orphan as orphan
-from helpers.node.shutdown import threads_end_with_their_test as threads_end_with_their_test
-from polling import until
-from stores import KeyValue, Scripted
 
 from raftify_ffi import (
     Closed,
@@ -39,6 +32,13 @@ from raftify_ffi import (
 )
 from raftify_ffi._ffi.pointer import Pointer
 from raftify_ffi._model.events import EventStream
+from support.harness import free_addrs, one_node, quick_config
+from support.node.shutdown import SOON, elsewhere, node
+from support.node.shutdown import orphan as orphan
+from support.node.shutdown import threads_end_with_their_test as threads_end_with_their_test
+from support.plugins.deadlines import times_out
+from support.polling import until
+from support.state_machines.stores import KeyValue, Scripted
 
 # ---- loops that are closed under those who use them ------------------------------------------------------------------------------------
 

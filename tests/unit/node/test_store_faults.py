@@ -9,10 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from applier_fakes import ENTRY, Clock, Node, Store, batch
-from harness import free_addrs, one_node, quick_config
-from polling import TIMEOUT, until
-from stores import KeyValue
 
 from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError
 from raftify_ffi._apply.applier import Applier
@@ -22,6 +18,10 @@ from raftify_ffi._bridge.cross_loop import HomeLoopCall
 from raftify_ffi._bridge.reads import Readers
 from raftify_ffi._ffi.logs import NodeLog
 from raftify_ffi._model.store_requests import ApplyRequest
+from support.harness import free_addrs, one_node, quick_config
+from support.node.applier_fakes import ENTRY, Clock, Node, Store, batch
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
 
 
 async def test_nothing_is_applied_behind_a_request_that_was_lost_on_its_way() -> None:

@@ -11,9 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, one_node, quick_config
-from helpers.node.stores import Durable
-from stores import KeyValue, Scripted
 
 from raftify_ffi import (
     ApplyError,
@@ -25,6 +22,9 @@ from raftify_ffi import (
     RaftError,
     SnapshotFailed,
 )
+from support.harness import free_addrs, one_node, quick_config
+from support.node.durable_store import Durable
+from support.state_machines.stores import KeyValue, Scripted
 
 
 async def test_apply_may_return_any_buffer_or_none(tmp_path: Path) -> None:

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from stores import AsyncKeyValue, Bulky, Journal, KeyValue
 
 import raftify_ffi
 from raftify_ffi import (
@@ -40,6 +39,7 @@ from raftify_ffi._ffi.timeouts import DEFAULT, milliseconds
 from raftify_ffi._model.events import EventStream, LeaderChanged, PresentState
 from raftify_ffi._model.members import ChangeKind, changes_of
 from raftify_ffi._model.store import contiguous_bytes
+from support.state_machines.stores import AsyncKeyValue, Bulky, Journal, KeyValue
 
 
 def test_every_public_name_is_there_and_sorted() -> None:

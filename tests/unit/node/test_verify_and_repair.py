@@ -6,7 +6,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from polling import TIMEOUT
 
 from raftify_ffi import (
     ConnectionFailed,
@@ -17,6 +16,7 @@ from raftify_ffi import (
     Verification,
 )
 from raftify_ffi._calls import integrity
+from support.polling import TIMEOUT
 
 
 async def started_at_index_5(timeout: object) -> bytes:

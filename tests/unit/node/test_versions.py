@@ -6,13 +6,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from harness import free_addrs, quick_config
-from helpers.node.versions import After
 
 from raftify_ffi import (
     InvalidConfig,
     Raft,
 )
+from support.harness import free_addrs, quick_config
+from support.node.versions import After
 
 
 @pytest.mark.parametrize("named", [2, (), (0,), ("1",), (2, 1), (1, 1), (True,)])

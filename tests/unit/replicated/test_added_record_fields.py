@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from digest_passes import differences
-from machines import Replica
 
 from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
+from support.replicated.digest_passes import differences
+from support.replicated.replica import Replica
 
 PROGRAM = """
 from dataclasses import dataclass

@@ -3,14 +3,14 @@
 from types import SimpleNamespace
 
 import pytest
-from helpers.replicated.alarms import Guests, House, have_left
-from polling import until
 
 from raftify_ffi import InvalidConfig, Replicated
 from raftify_ffi._node.alarm_clock import _when
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._alone import Alone
+from support.polling import until
+from support.replicated.alarms import Guests, House, have_left
 
 
 def test_alarms_ring_in_their_order_and_count_from_the_first_word_after_they_were_set() -> None:

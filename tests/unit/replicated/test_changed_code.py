@@ -11,11 +11,11 @@ from typing import Any
 
 import msgspec
 import pytest
-from modules import module_of
 
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.releases.fingerprint import Body, Fingerprint, fingerprint_of
 from raftify_ffi.kit import SharedState
+from support.running.source_modules import module_of
 
 pytestmark = pytest.mark.smoke
 

@@ -11,14 +11,14 @@ from typing import Annotated, Any, NamedTuple, TypedDict
 
 import msgspec
 import pytest
-from helpers.replicated.class_evolution import Old, OldNote
-from machines import Replica
 
 from raftify_ffi import Raft, Refused, Replicated, Since, command
 from raftify_ffi._calls.calls import Path as PartPath
 from raftify_ffi._calls.calls import beginning_of
 from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.machine.machine import Machine
+from support.replicated.class_evolution import Old, OldNote
+from support.replicated.replica import Replica
 
 #: For each kind of edit, the text that it adds at each place of the program. `#` stands for its version.
 EDITS = {

@@ -11,11 +11,11 @@ from decimal import Decimal
 from typing import Annotated, Any
 
 import pytest
-from digest_passes import differences
-from machines import Replica
 
 from raftify_ffi import Replicated, Since
 from raftify_ffi._replicated.digest import walk as digest_walk
+from support.replicated.digest_passes import differences
+from support.replicated.replica import Replica
 
 SEEDS = int(os.environ.get("DIGEST_SEEDS", "2"))
 LARGE = 5000

@@ -6,8 +6,6 @@ from collections.abc import Iterable, Iterator
 from typing import Annotated, Any
 
 import pytest
-from digest_passes import differences
-from machines import Replica
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Replicated, command
@@ -15,6 +13,8 @@ from raftify_ffi._replicated.definition.format_markers import Added, Derived, Re
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.snapshot.rows import head_of
+from support.replicated.digest_passes import differences
+from support.replicated.replica import Replica
 
 
 class OldWords(Replicated, name="Words"):

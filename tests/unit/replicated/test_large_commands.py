@@ -9,9 +9,7 @@ from itertools import product
 from typing import Any
 
 import pytest
-from helpers.replicated.large_commands import MIB, call, machine_of, outcomes, write
 from msgspec import msgpack
-from polling import TIMEOUT
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._capacity import admission
@@ -23,6 +21,8 @@ from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine.verdicts import checked_growth
 from raftify_ffi.kit import Dicts, SharedState, _sets
 from raftify_ffi.testing import RaftClusters
+from support.polling import TIMEOUT
+from support.replicated.large_commands import MIB, call, machine_of, outcomes, write
 
 
 class AuditedDicts(Dicts):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from machines import Replica
 from msgspec import msgpack
 
 from raftify_ffi import FormatTooNew, Refused, Replicated, Timed, WrongDirectory, command
@@ -13,6 +12,7 @@ from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.chunks import row
+from support.replicated.replica import Replica
 
 
 class Tally(Replicated):

@@ -5,10 +5,10 @@ from typing import Annotated, Any
 
 import msgspec
 import pytest
-from machines import Replica
 
 from raftify_ffi import Replicated, Since, command
 from raftify_ffi._replicated.machine.machine import Machine
+from support.replicated.replica import Replica
 
 
 async def running(old: type[Replicated], new: type[Replicated]) -> Replica:

@@ -10,17 +10,17 @@ from typing import Annotated, Any, NamedTuple
 
 import attrs
 import pytest
-from harness import one_node
-from helpers.replicated.objects_compatibility import Hall, HallV1
-from machines import Replica, holder_of
 from msgspec import Meta, msgpack
-from polling import TIMEOUT
 
 from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.testing import CheckFailed, check
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.replicated.objects_compatibility import Hall, HallV1
+from support.replicated.replica import Replica, holder_of
 
 Status = enum.Enum("Status", "OPEN PAID CANCELLED")
 Sorted = enum.Enum("Status", "CANCELLED OPEN PAID")

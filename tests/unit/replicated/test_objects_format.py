@@ -12,12 +12,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from doc_examples import blocks
-from harness import one_node
-from helpers.replicated.objects_format import GUIDE, Count, rows
-from helpers.replicated.objects_format import accounts as accounts
-from locations import ROOT
-from modules import module_of
 
 from raftify_ffi import Applied, FormatTooNew, cli_main
 from raftify_ffi._apply.faults import is_node_fault
@@ -25,6 +19,12 @@ from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.rows import whole
+from support.harness import one_node
+from support.locations import ROOT
+from support.replicated.objects_format import GUIDE, Count, rows
+from support.replicated.objects_format import accounts as accounts
+from support.running.doc_examples import blocks
+from support.running.source_modules import module_of
 
 PAGE = ROOT / "docs" / "internals" / "objects-format.md"
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from helpers.replicated.objects_input import Colour, Item, Shelf, call
 from msgspec import msgpack
 
 from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.machine.machine import Machine
+from support.replicated.objects_input import Colour, Item, Shelf, call
 
 
 def test_a_dataclass_has_all_its_fields_and_no_others() -> None:

@@ -7,11 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from accounts import Accounts
-from deadlines import times_out
-from harness import free_addrs, one_node, quick_config
-from polling import TIMEOUT
-from stores import KeyValue
 
 from raftify_ffi import (
     ApplyError,
@@ -25,6 +20,11 @@ from raftify_ffi import (
     Replicated,
     command,
 )
+from support.harness import free_addrs, one_node, quick_config
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT
+from support.state_machines.accounts import Accounts
+from support.state_machines.stores import KeyValue
 
 
 async def test_arguments_may_have_the_names_of_the_librarys_own(tmp_path: Path) -> None:

@@ -9,10 +9,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from harness import one_node
-from helpers.replicated.objects_part_states import HallV1
 from msgspec import msgpack
-from parts import Lock, Shelf, Shop
 
 from raftify_ffi import (
     Applied,
@@ -27,6 +24,9 @@ from raftify_ffi import (
 from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.testing._states import state_of_object
+from support.harness import one_node
+from support.replicated.objects_part_states import HallV1
+from support.state_machines.classes_with_parts import Lock, Shelf, Shop
 
 
 class Log:

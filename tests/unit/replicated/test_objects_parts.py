@@ -10,10 +10,7 @@ from pathlib import Path
 from typing import Any, Generic
 
 import pytest
-from harness import one_node
-from helpers.replicated.objects_parts import WRONG
 from msgspec import msgpack
-from parts import Account, Lock, Shelf, Shop, Table, V
 
 from raftify_ffi import (
     InvalidArgument,
@@ -25,6 +22,9 @@ from raftify_ffi import (
     command,
 )
 from raftify_ffi._replicated.definition.replicated import interface_of
+from support.harness import one_node
+from support.replicated.objects_parts import WRONG
+from support.state_machines.classes_with_parts import Account, Lock, Shelf, Shop, Table, V
 
 
 class Sizes(Table[tuple[int, float]]): ...

@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from machines import Replica
-from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient, Refused, Replicated, command, kit, query
 from raftify_ffi._errors import apply_error
 from raftify_ffi._replicated.definition.replicated import interface_of
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.replicated.replica import Replica
 
 pytestmark = pytest.mark.smoke
 

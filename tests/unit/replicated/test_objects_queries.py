@@ -7,9 +7,9 @@ from functools import cached_property
 from pathlib import Path
 
 import pytest
-from harness import one_node
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Replicated, command, query
+from support.harness import one_node
 
 
 class Ticket(Replicated):

@@ -14,13 +14,13 @@ from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
 
 import msgspec
 import pytest
-from generated_types import SeasonalZone, fingerprint
-from machines import Replica, holder_of
 from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument
 from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.values import Codec
+from support.replicated.generated_types import SeasonalZone, fingerprint
+from support.replicated.replica import Replica, holder_of
 
 T = TypeVar("T")
 TOKYO_NIGHT = datetime(2030, 1, 1, 0, 30, tzinfo=timezone(timedelta(hours=9)))

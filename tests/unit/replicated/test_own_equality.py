@@ -4,7 +4,6 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 import pytest
-from harness import one_node
 from msgspec import Struct, msgpack
 from msgspec.inspect import type_info
 
@@ -12,6 +11,7 @@ from raftify_ffi import RaftServiceClient, Replicated, Since, command, query
 from raftify_ffi._replicated.codec.additions import NotDefault, additions_in, strip
 from raftify_ffi._replicated.codec.widening import widening
 from raftify_ffi._replicated.releases.code_walk import any_constant
+from support.harness import one_node
 
 
 @dataclass(frozen=True)

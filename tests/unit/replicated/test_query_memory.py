@@ -15,7 +15,6 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
-from polling import until
 
 from raftify_ffi import Refused, Replicated, command, query
 from raftify_ffi._apply.query import Query
@@ -28,6 +27,7 @@ from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.kit import Dicts, Leases, Queues, Sets
+from support.polling import until
 
 MIB = 1 << 20
 BEGUN, RELEASED = threading.Event(), threading.Event()

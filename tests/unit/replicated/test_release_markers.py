@@ -6,9 +6,6 @@ import pickle
 from typing import Any
 
 import pytest
-from helpers.replicated.releases import Load
-from helpers.replicated.releases import load as load
-from machines import Replica
 from msgspec import convert, msgpack
 
 from raftify_ffi import RaftError, Refused
@@ -19,6 +16,9 @@ from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.versions.requested_format import activation_formats, activation_obstacles, requested_format
 from raftify_ffi._replicated.versions.results import result_reader
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
+from support.replicated.replica import Replica
 
 pytestmark = pytest.mark.smoke
 

@@ -7,12 +7,12 @@ from types import ModuleType
 from typing import Annotated, Any
 
 import pytest
-from helpers.replicated.requested_format import NEXT, Changes, Plain
 
 from raftify_ffi import Replicated, Since, command
 from raftify_ffi._replicated.definition.format_markers import Added, Removed, added_in, changed_in, internal_from
 from raftify_ffi._replicated.formats import CLASS_FORMAT
 from raftify_ffi._replicated.versions.requested_format import activation_formats, requested_format
+from support.replicated.requested_format import NEXT, Changes, Plain
 
 
 class AddsField(Plain):

@@ -14,7 +14,6 @@ from typing import Annotated, Any, NamedTuple, TypedDict, cast
 
 import msgspec
 import pytest
-from machines import Replica, holder_of
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._replicated.codec.validation import contents
@@ -24,6 +23,7 @@ from raftify_ffi._replicated.snapshot import sharing as snapshot_sharing
 from raftify_ffi._replicated.snapshot.chunks import BATCH_BYTES, BATCH_OBJECTS, MAX_CHUNK_BYTES
 from raftify_ffi._replicated.snapshot.read_back import ReadBack
 from raftify_ffi._replicated.snapshot.rows import Pacer
+from support.replicated.replica import Replica, holder_of
 
 SEEDS = 6
 

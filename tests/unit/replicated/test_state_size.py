@@ -12,8 +12,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from helpers.replicated.state_size import Cache, size_of
-from machines import Replica
 
 from raftify_ffi import QuotaExceeded, Replicated, command
 from raftify_ffi._capacity.host import node_memory
@@ -27,6 +25,8 @@ from raftify_ffi._replicated.size.estimate import COMMAND_OVERHEAD_BYTES, StateS
 from raftify_ffi._replicated.size.walk import SizeWalk
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
+from support.replicated.replica import Replica
+from support.replicated.state_size import Cache, size_of
 
 
 @dataclass

@@ -13,15 +13,8 @@ from types import ModuleType
 from typing import Annotated, Any
 
 import pytest
-from digest_passes import differences
-from doc_examples import blocks
-from helpers.replicated.table import EXAMPLES, TEXT, Order, Shop
-from helpers.replicated.table import small_limits as small_limits
 from hypothesis import given
 from hypothesis import strategies as st
-from locations import ROOT
-from machines import Replica
-from table_history import digest_of
 
 from raftify_ffi import Replicated, Since, Table, command, kit, query
 from raftify_ffi._replicated.size.walk import SizeWalk
@@ -29,6 +22,13 @@ from raftify_ffi._replicated.table import byte_table, field, ordered
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi._replicated.table.keys import decode_float, encode_float, key_codec
 from raftify_ffi.kit._limiters import state as limits_state
+from support.compat.table_history import digest_of
+from support.locations import ROOT
+from support.replicated.digest_passes import differences
+from support.replicated.replica import Replica
+from support.replicated.table import EXAMPLES, TEXT, Order, Shop
+from support.replicated.table import small_limits as small_limits
+from support.running.doc_examples import blocks
 
 #: Includes every byte that a page gives a meaning to.
 BYTES = st.lists(st.sampled_from(b"\0\1\2a\xc1\xf5\xf6\xff"), max_size=4).map(bytes)

@@ -12,12 +12,12 @@ import msgspec
 import pytest
 import pytz
 from dateutil import tz
-from helpers.replicated.time_zones import Calendar
-from machines import Replica, holder_of
 
 from raftify_ffi import Replicated
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
+from support.replicated.replica import Replica, holder_of
+from support.replicated.time_zones import Calendar
 
 PARIS, BERLIN = ZoneInfo("Europe/Paris"), ZoneInfo("Europe/Berlin")
 TIMES = [

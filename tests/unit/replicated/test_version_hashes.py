@@ -7,13 +7,13 @@ import types
 from typing import Any
 
 import pytest
-from machines import Replica
 
 from raftify_ffi import WrongDirectory
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.rows import head_of
+from support.replicated.replica import Replica
 
 PROGRAM = """
 from dataclasses import dataclass

@@ -8,14 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from helpers.sql.sqlite_batching import Answering, done, together
 
 from raftify_ffi import InvalidArgument, RaftTimeout, connect_blocking
 from raftify_ffi._sql.client import calls as _calls
 from raftify_ffi._sql.client.database import Database
 from raftify_ffi._sql.commands import join_commands, read_command, write_command
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.sql.batching import Answering, done, together
 
 
 async def test_a_command_that_fails_does_so_for_its_own_caller_alone(tmp_path: Path) -> None:

@@ -13,10 +13,6 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from cli_runner import raftify_cli
-from harness import one_node
-from polling import TIMEOUT, until
-from sqlite_clusters import connect, session_of
 
 from raftify_ffi import Raft, RaftError, Refused
 from raftify_ffi._calls.caller import caller_of
@@ -25,6 +21,10 @@ from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.client.termination import terminate
 from raftify_ffi._sql.node import lock_monitor
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
+from support.sql.clusters import connect, session_of
 
 NEVER_S = 3600.0
 PROCESS = f"process {os.getpid()} on {socket.gethostname()}"

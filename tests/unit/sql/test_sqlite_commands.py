@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
 from raftify_ffi._sql.client.scripts import statements_of
@@ -23,6 +22,7 @@ from raftify_ffi._sql.controls import NO_TRANSACTION
 from raftify_ffi._sql.format import read_answers
 from raftify_ffi._sql.legacy import copies as _copies
 from raftify_ffi.kit import Rows, SqliteStore
+from support.sql.store_driver import TIME, Alone, copied, opened
 
 LAST = 2**63 - 1
 

@@ -7,9 +7,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from helpers.sql.sqlite_connection_state import RECORD, SCHEMA, WRITE, interactive
-from helpers.sql.sqlite_connection_state import db as db
-from sqlite_store import Alone, opened
+
+from support.sql.connection_state import RECORD, SCHEMA, WRITE, interactive
+from support.sql.connection_state import db as db
+from support.sql.store_driver import Alone, opened
 
 #: Calls that may come between a write and a read of the counters.
 BETWEEN = [

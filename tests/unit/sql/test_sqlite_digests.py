@@ -12,10 +12,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from digest_passes import differences
-from sqlite_store import opened
 
 from raftify_ffi._sql.legacy.digests import SqlDigests
+from support.replicated.digest_passes import differences
+from support.sql.store_driver import opened
 
 SCHEMA = """
 PRAGMA journal_mode = WAL;

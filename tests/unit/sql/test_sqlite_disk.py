@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from helpers.sql.sqlite_disk import CREATE, REWRITE, insert, share, wal_bytes
-from polling import TIMEOUT, until
-from sqlite_store import Alone, opened
 
 from raftify_ffi._capacity.plan import MIB
 from raftify_ffi._sql.node.pages import database, native
+from support.polling import TIMEOUT, until
+from support.sql.disk import CREATE, REWRITE, insert, share, wal_bytes
+from support.sql.store_driver import Alone, opened
 
 
 async def test_applying_waits_for_a_snapshot_that_keeps_the_wal_full(tmp_path: Path) -> None:

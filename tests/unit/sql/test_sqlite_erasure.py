@@ -7,14 +7,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT
-from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi._model.prepare import DiskRoom, PrepareBatch, Proposal
 from raftify_ffi._model.store_interface import Host
 from raftify_ffi._sql.commands import write_command
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.sql.store_driver import TIME, Alone, copied, opened
 
 SECRET = "passport number"
 CREATE = "CREATE TABLE t (id INTEGER PRIMARY KEY, note)"

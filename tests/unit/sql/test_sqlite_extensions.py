@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from helpers.sql.sqlite_extensions import CREATE, SEARCH, WRITES, insert
-from helpers.sql.sqlite_extensions import vec as vec
-from native_sql import native_sql
-from sqlite_store import copied, opened
 
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._sql.node.pages.library import Stopped
 from raftify_ffi.kit import SqliteStore
+from support.sql.extensions import CREATE, SEARCH, WRITES, insert
+from support.sql.extensions import vec as vec
+from support.sql.native_sql import native_sql
+from support.sql.store_driver import copied, opened
 
 
 async def test_a_node_without_the_extension_applies_pages_and_names_the_option(tmp_path: Path, vec: str) -> None:

@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT, until
 
 from raftify_ffi import RaftError, RaftServiceClient
 from raftify_ffi._sql.commands import write_query, write_statement
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT, until
 
 SIZE_BYTES = 4 << 20
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*), length(?) FROM n"

@@ -10,13 +10,13 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT, until
 
 from raftify_ffi import RaftError, Role, StorageError
 from raftify_ffi._sql.legacy import checkpoints, syncs
 from raftify_ffi._sql.node.pages import disk, native
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT, until
 
 
 def fail_to_sync(_descriptor: int) -> None:

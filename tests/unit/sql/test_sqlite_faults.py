@@ -11,11 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from harness import one_node
 from msgspec import msgpack
-from polling import TIMEOUT
-from sqlite_clusters import stores
-from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._calls.caller import Caller
@@ -27,6 +23,10 @@ from raftify_ffi._sql.legacy.leader import StatementLeader
 from raftify_ffi._sql.node import leader as sql_leader
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.sql.clusters import stores
+from support.sql.store_driver import Alone, copied, opened
 
 BEGIN = write_request(b"id", 1, Action.BEGIN)
 

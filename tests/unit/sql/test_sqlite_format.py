@@ -8,14 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_addrs, quick_config
-from polling import TIMEOUT, until
 
 from raftify_ffi import FormatTooNew, Raft, Refused, cli_main
 from raftify_ffi._sql import node_store
 from raftify_ffi._sql.legacy.file import remove
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT, until
 
 pytestmark = pytest.mark.usefixtures("sql_statements")
 

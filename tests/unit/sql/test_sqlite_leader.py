@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._apply.faults import is_node_fault
@@ -24,6 +23,7 @@ from raftify_ffi._sql.legacy.file import connect
 from raftify_ffi._sql.legacy.functions import Functions
 from raftify_ffi._sql.legacy.rules import QueryRules, WriteRules
 from raftify_ffi.kit import SqliteStore
+from support.sql.store_driver import Alone, copied, opened
 
 LAST = 2**63 - 1
 ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n)"

@@ -1,15 +1,15 @@
-"""The write lock alone, on a simulated clock. `lock_simulator.py` has the properties that every history checks."""
+"""The write lock alone, on a simulated clock. `support/simulators/write_lock.py` has the properties that every history checks."""
 
 from collections import Counter
 
 import pytest
-from lock_simulator import LARGE, LIMITS, Command, History, LockDriver
 
 from raftify_ffi._model.prepare import Reply
 from raftify_ffi._sql.errors import Rollback
 from raftify_ffi._sql.format import Action, Begin, Request, RequestHeader
 from raftify_ffi._sql.node.slow_clients import SlowClients
 from raftify_ffi._sql.node.write_lock import Decision, WriteLock
+from support.simulators.write_lock import LARGE, LIMITS, Command, History, LockDriver
 
 HISTORIES_PER_SEED = 500
 

@@ -10,10 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from helpers.sql.sqlite_native import SCHEMA, SEEDS
-from helpers.sql.sqlite_native import db as db
 from msgspec import msgpack
-from native_sql import NativeSql, command
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.commands import join_commands, write_statement
@@ -21,6 +18,9 @@ from raftify_ffi._sql.dumps import TableRows, dump_steps, literal
 from raftify_ffi._sql.flags import BATCH_FLAG, OLD_BATCH_FLAG
 from raftify_ffi._sql.format import read_answers
 from raftify_ffi._sql.legacy.regexp import regexp
+from support.sql.native import SCHEMA, SEEDS
+from support.sql.native import db as db
+from support.sql.native_sql import NativeSql, command
 
 BINDINGS = "Incorrect number of bindings supplied. The current statement uses"
 INVALID_TEXT = "Could not decode to UTF-8 column 'v' with text '"

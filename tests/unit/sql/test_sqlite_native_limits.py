@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from native_sql import NativeSql, command, native_sql
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.node.pages.library import NeedsThread, Stopped
+from support.sql.native_sql import NativeSql, command, native_sql
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
 ENDLESS = f"{NUMBERS.format(-1)} SELECT max(i) FROM n"

@@ -8,10 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from doc_examples import blocks_of
-from harness import free_addrs, one_node, quick_config
-from polling import until
-from sqlite_clusters import stores
 
 from raftify_ffi import (
     InvalidArgument,
@@ -22,6 +18,10 @@ from raftify_ffi import (
 )
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
+from support.harness import free_addrs, one_node, quick_config
+from support.polling import until
+from support.running.doc_examples import blocks_of
+from support.sql.clusters import stores
 
 #: Some tests start several programs, one after the other.
 pytestmark = pytest.mark.hangs_after(600)

@@ -11,10 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT
-from sqlite_clusters import pages_of
-from sqlite_store import copied, opened
 
 from raftify_ffi import (
     InvalidConfig,
@@ -26,6 +22,10 @@ from raftify_ffi import (
 from raftify_ffi._apply.faults import LocalFault
 from raftify_ffi._sql.node.pages.native import Writer
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT
+from support.sql.clusters import pages_of
+from support.sql.store_driver import copied, opened
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
 

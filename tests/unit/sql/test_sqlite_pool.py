@@ -14,9 +14,6 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
-from native_sql import native_sql
-from polling import TIMEOUT, until
-from sqlite_store import Alone, opened
 
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
@@ -25,6 +22,9 @@ from raftify_ffi._sql.errors import NODE_BUSY
 from raftify_ffi._sql.format import ID_BYTES, Fetch, RequestHeader, read_indexed_rows, split_batch, write_fetch
 from raftify_ffi._sql.node import backlog
 from raftify_ffi.kit import SqliteStore
+from support.polling import TIMEOUT, until
+from support.sql.native_sql import native_sql
+from support.sql.store_driver import Alone, opened
 
 MIB = 1 << 20
 POOL = 32 * MIB

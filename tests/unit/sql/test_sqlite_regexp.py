@@ -9,11 +9,11 @@ import warnings
 from pathlib import Path
 
 import pytest
-from sqlite_store import copied, opened
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.commands import write_query
 from raftify_ffi._sql.legacy.regexp import Pattern, regexp
+from support.sql.store_driver import copied, opened
 
 TOKENS = [
     *"aabbAé1_ \n.^$||*+?()[]-{},",

@@ -12,11 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from helpers.sql.sqlite_replay import NEVER_S, SCHEMA
 from msgspec.structs import replace
-from polling import TIMEOUT, until
-from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import Closed, LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._calls.caller import caller_of
@@ -27,6 +23,10 @@ from raftify_ffi._sql.format import LARGE_MESSAGE_BYTES, Action, Request, write_
 from raftify_ffi._sql.node import leader
 from raftify_ffi._util.cancel_scope import cancel_all
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.sql.clusters import Send, connect, intercept, session_of
+from support.sql.replay import NEVER_S, SCHEMA
 
 
 class Site:

@@ -12,12 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from harness import one_node
-from helpers.sql.sqlite_results import NUMBERS, SCHEMA, intercept_fetches
-from helpers.sql.sqlite_results import tiny_batches as tiny_batches
 from msgspec import msgpack
-from polling import TIMEOUT, until
-from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import LeadershipLost, RaftServiceClient, RaftTimeout, Refused, StorageError
 from raftify_ffi._calls.caller import caller_of
@@ -29,6 +24,11 @@ from raftify_ffi._sql.errors import CURSOR_LOST
 from raftify_ffi._sql.format import Fetch, Request, RequestHeader, split_batch, write_fetch
 from raftify_ffi._sql.node import leader, queries
 from raftify_ffi.kit import Rows, SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.sql.clusters import Send, connect, intercept, session_of
+from support.sql.results import NUMBERS, SCHEMA, intercept_fetches
+from support.sql.results import tiny_batches as tiny_batches
 
 NEVER_S = 3600.0
 ENDLESS = NUMBERS.format("")

@@ -7,10 +7,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness import one_node
-from helpers.sql.sqlite_sessions import ENDLESS, connected
-from polling import TIMEOUT, until
-from sqlite_store import opened
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.client import attempts
@@ -18,6 +14,10 @@ from raftify_ffi._sql.commands import write_session_query
 from raftify_ffi._sql.format import CANCEL_PREFIX, ID_BYTES, Action, Begin, read_indexed_rows, write_request
 from raftify_ffi._sql.node import queries
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.sql.sessions import ENDLESS, connected
+from support.sql.store_driver import opened
 
 
 @pytest.mark.parametrize("statements", [[], ["BEGIN", "SELECT 1"]])

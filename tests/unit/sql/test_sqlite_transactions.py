@@ -6,12 +6,12 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from deadlines import times_out
-from harness import one_node
-from polling import TIMEOUT
 
 from raftify_ffi import Refused, connect_blocking
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.plugins.deadlines import times_out
+from support.polling import TIMEOUT
 
 
 async def test_writers_wait_in_order_and_queries_see_only_committed_rows(tmp_path: Path) -> None:

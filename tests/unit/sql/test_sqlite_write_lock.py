@@ -13,9 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import one_node
-from polling import TIMEOUT, until
-from sqlite_clusters import connect, session_of
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._monitor.frame import frame
@@ -25,6 +22,9 @@ from raftify_ffi._sql.node import lock_monitor, write_lock
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.cli import _status
 from raftify_ffi.kit import SqliteStore
+from support.harness import one_node
+from support.polling import TIMEOUT, until
+from support.sql.clusters import connect, session_of
 
 #: Longer than any test, so that no timeout can release the lock.
 NEVER_S = 3600.0

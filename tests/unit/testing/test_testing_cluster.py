@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from accounts import Accounts
 
 from raftify_ffi import Config, InvalidArgument, Refused, kit
 from raftify_ffi.testing import Cluster, RaftClusters
+from support.state_machines.accounts import Accounts
 
 
 async def test_comparing_sql_states_names_the_alternative(raft_cluster: RaftClusters, tmp_path: Path) -> None:

@@ -1,0 +1,1 @@
+"""The code that tests share. `tests/README.md` describes its folders."""

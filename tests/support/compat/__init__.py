@@ -1,0 +1,1 @@
+"""Records and opens the data and the interfaces of earlier releases."""

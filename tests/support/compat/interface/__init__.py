@@ -1,0 +1,22 @@
+"""The interface that programs are written against, as facts: names, and their forms.
+
+`data/interface/` holds those of commits whose programs keep working, each with its C header; `system/compat/test_interface.py` looks whether they do.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from support.locations import ROOT
+
+#: For each commit its facts, `<commit>.txt`, and its header, `<commit>.h`.
+RECORDED: Final = ROOT / "tests" / "data" / "interface"
+
+
+def read(text: str) -> dict[str, str]:
+    """Facts from a file's lines, `name: form`."""
+    return dict(line.split(": ", 1) for line in text.splitlines())
+
+
+def write(facts: dict[str, str]) -> str:
+    return "".join(f"{name}: {form}\n" for name, form in sorted(facts.items()))

@@ -1,0 +1,32 @@
+"""Runs programs on the releases that `make test-older` builds."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+from raftify_ffi._ffi.library import PATH_VARIABLE
+from support.locations import PROGRAMS
+from support.plugins.skips import not_applicable
+from support.running.processes import run_command
+
+#: This release's CLI, whose nodes support only the library format of 0.2.0.
+CLI_IN_FORMAT_2 = [
+    sys.executable,
+    "-c",
+    "from raftify_ffi import cli; from raftify_ffi._replicated.machine import machine as m; m.NEWEST_FORMAT = 2; cli.main()",
+]
+
+
+def older_environment(commit: str) -> dict[str, str]:
+    """Returns the environment variables with which a program uses that release."""
+    releases = os.environ.get("RAFTIFY_OLDER")
+    if not releases:
+        not_applicable("make test-older builds the older releases")
+    package = Path(releases, commit, "raftify_ffi")
+    older = {**os.environ, "PYTHONPATH": str(package.parent)}
+    older.pop(PATH_VARIABLE, None)  # the release loads its own library
+    imported = run_command([sys.executable, "-c", "import raftify_ffi; print(*raftify_ffi.__path__)"], PROGRAMS, older)
+    assert imported.stdout.strip() == str(package), imported.stderr
+    return older

@@ -1,0 +1,1 @@
+"""The suite's pytest plugins, which `conftest.py` loads."""

@@ -1,0 +1,1 @@
+"""Runs processes, the CLI and the manual's code."""

@@ -1,0 +1,1 @@
+"""Deterministic simulators for the kit and for SQL's write lock."""

@@ -1,0 +1,1 @@
+"""Stores and replicated classes that tests of several areas use."""
