@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from .._errors import DiskFull
 from .._ffi.offline import extract_replay
 from .._model.store import Applied
 
@@ -85,7 +86,15 @@ def recorded(directory: Path, *, as_at_start: bool = False) -> Iterator[Recordin
     or with `as_at_start` only what the node would replay.
     """
     with tempfile.TemporaryFile() as state, tempfile.TemporaryFile() as commands:
-        report = extract_replay(directory, state.fileno(), commands.fileno(), from_newest=as_at_start)
+        try:
+            report = extract_replay(directory, state.fileno(), commands.fileno(), from_newest=as_at_start)
+        except DiskFull as error:
+            raise DiskFull(
+                f"{tempfile.gettempdir()} has no room for a copy of the snapshot and log in {directory}; "
+                "set TMPDIR to a directory with more free space",
+                path=tempfile.gettempdir(),
+            ) from error
+
         has_snapshot = report["snapshot_index"] > 0
         recording = Recording(
             index=report["snapshot_index"],

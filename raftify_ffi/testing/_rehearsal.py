@@ -125,6 +125,7 @@ def rehearse(directory: Path, store: str, against: str | None = None) -> Rehears
     with ExitStack() as stack:
         recording = stack.enter_context(recorded(directory))
         if recording.changes and not _can_replay(recording, described(*filter(None, (store, against)))):
+            stack.close()  # frees the first copy
             recording = stack.enter_context(recorded(directory, as_at_start=True))
         files = [file for file in (recording.snapshot, recording.commands) if file >= 0]
         first = stack.enter_context(Process(new, ENVIRONMENTS[0], files))
