@@ -64,6 +64,7 @@ class Site(ProcessCluster):
             self[node_id].kill()
         else:
             failure.fail_process(self[node_id].process)
+            self.leader()  # a change that is forwarded to a silent leader has an unknown outcome
         shutil.rmtree(self.log_dir(node_id))
 
     def list_instead(self, old_id: int, node_id: int, addr: str) -> None:
