@@ -210,7 +210,7 @@ async def main() -> None:
     if ticket is not None:
         raft.prepare_join(ticket)
         await raft.join(timeout=60)
-        say(event="joined", node_id=node_id)
+        say(event="joined", node_id=raft.node_id)
     answers: set[asyncio.Task[None]] = set()
     while line := await reader.readline():
         task = asyncio.create_task(program.answer(json.loads(line)))

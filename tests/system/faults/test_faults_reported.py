@@ -177,6 +177,8 @@ async def test_a_join_program_that_is_killed_three_times_leaves_three_voters(
             await third.kill(settle=False)
         await third.start()
         third.node_id = (await third.event("joined"))["node_id"]
+        if until == "joined":
+            assert third.node_id == 3, "each restart resumes the member"
         await first.call("propose", data="a")
         status = await first.call("status")
         assert len(status["voters"]) == 3
