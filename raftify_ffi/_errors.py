@@ -123,7 +123,7 @@ class NotLeader(RaftError):
 
 @_status(-5)
 class Overloaded(RaftError):
-    """One of the node's queues is full, so the command was not proposed. Retry with backoff."""
+    """The cluster has more work than it can do, so the call had no effect. Retry with backoff."""
 
 
 @_status(-36)
@@ -163,6 +163,10 @@ else:  # on Python 3.10 `asyncio.TimeoutError` is a class of its own
     @_status(-8)
     class RaftTimeout(RaftError, TimeoutError, asyncio.TimeoutError):
         """The call's deadline passed. `committed` says whether the command took effect."""
+
+
+class OverloadTimeout(Overloaded, RaftTimeout):
+    """The call waited behind other work until shortly before its deadline, and had no effect."""
 
 
 @_status(-4)
@@ -525,6 +529,8 @@ def error_from_json(source: str | bytes | Mapping[str, Any]) -> RaftError:
         facts = read if isinstance(read, dict) else {"message": repr(source)}
     code = facts.get("code")
     kind = _CLASS_BY_CODE.get(code, RaftError) if isinstance(code, int) else RaftError
+    if facts.get("overloaded"):
+        kind = OverloadTimeout
     make: Callable[..., RaftError] = apply_error if kind is ApplyError else kind
     return make(
         str(facts.get("message") or facts.get("name") or kind.__name__),

@@ -7,7 +7,7 @@ use raftify_engine::{Committed, Error};
 use serde_json::{json, Value};
 
 pub(crate) fn error(error: &Error) -> Value {
-    json!({
+    let mut facts = json!({
         "code": error.code as i32,
         "name": error.code.name(),
         "message": error.message,
@@ -16,13 +16,17 @@ pub(crate) fn error(error: &Error) -> Value {
             Committed::No => Some(false),
             Committed::Unknown => None,
         },
-        "retryable": error.retryable(),
+        "retryable": error.retryable() || error.is_overload_timeout(),
         "leader_id": error.leader.as_ref().map(|(id, _)| *id),
         "leader_addr": error.leader.as_ref().map(|(_, addr)| addr),
         "path": error.path.as_ref().map(|path| path.to_string_lossy()),
         "index": error.index,
         "field": error.field,
-    })
+    });
+    if let Some(facts) = facts.as_object_mut().filter(|_| error.is_overload_timeout()) {
+        facts.insert("overloaded".into(), true.into());
+    }
+    facts
 }
 
 pub(crate) fn cluster(state: &ClusterState) -> Value {

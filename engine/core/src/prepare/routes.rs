@@ -11,7 +11,7 @@ use super::held::{Held, Waiter};
 use super::unlogged::Answer;
 use super::{has_prepare_format, PrepareStep};
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::Micros;
+use crate::clock::{answer_margin, Micros};
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::peers::table::PeerTable;
@@ -26,9 +26,6 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::rejection::Rejection;
 use crate::types::request::InSession;
 use crate::types::wire::{Forward, ForwardAnswer};
-
-/// The most time that is reserved for an error to reach its caller before the deadline.
-const MAX_ANSWER_MARGIN_US: Micros = 500_000;
 
 /// The proof that this node still led when the answers of a round were computed.
 enum Confirmation {
@@ -60,8 +57,7 @@ impl PrepareStep {
 
     fn hold(&mut self, local: &Local, payload: ProposalPayload, timeout: Option<Micros>, waiter: Waiter) {
         let ProposalPayload { kind, data, place } = payload;
-        let deadline =
-            timeout.map(|left| local.now.saturating_add(left.saturating_sub((left / 4).min(MAX_ANSWER_MARGIN_US))));
+        let deadline = timeout.map(|left| local.now.saturating_add(left.saturating_sub(answer_margin(left))));
         let held = Held { kind, data, place, deadline, waiters: vec![waiter] };
         match kind {
             EntryKind::Command | EntryKind::CommandInSession => self.held.add(held),

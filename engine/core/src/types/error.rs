@@ -131,6 +131,10 @@ pub struct Error {
     pub lasting: bool,
 }
 
+/// Starts the message of an [`Error::overload_timeout`], and is part of the protocol. A new code would be an internal
+/// error to older releases, and a rejection entry has no other field.
+const OVERLOAD_PREFIX: &str = "the cluster is overloaded: ";
+
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
@@ -154,6 +158,17 @@ impl Error {
 
     pub fn unknown(code: ErrorCode, message: impl Into<String>) -> Self {
         Self::new(code, Committed::Unknown, message)
+    }
+
+    /// The failure of a call that has waited behind other work until shortly before its deadline (S39, admission). It
+    /// is lasting, because no time is left for another attempt.
+    pub fn overload_timeout(reason: impl fmt::Display) -> Self {
+        Self::not_done(ErrorCode::Timeout, format!("{OVERLOAD_PREFIX}{reason}")).lasting()
+    }
+
+    /// Whether this is an [`Error::overload_timeout`], and no earlier attempt may have taken effect.
+    pub fn is_overload_timeout(&self) -> bool {
+        self.code == ErrorCode::Timeout && self.committed == Committed::No && self.message.starts_with(OVERLOAD_PREFIX)
     }
 
     /// An invalid setting. A message that quotes the text of a key is replaced.
