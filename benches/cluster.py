@@ -36,6 +36,8 @@ DRIVERS: dict[str, tuple[str, list[str]]] = {
     "python-async": ("variants/python-async", []),
     "python-call": ("variants/python-call", []),
     "python-many": ("variants/python-many", []),
+    "python-order-dict": ("variants/python-order-dict", []),
+    "python-order-table": ("variants/python-order-table", []),
     "python-uvloop": ("variants/python-uvloop", [os.environ.get("BENCH_PYTHON", sys.executable), "-m", *UVLOOP]),
     "rust": ("raftify_engine_rust", RUST),
     "rust-futures": ("variants/rust-futures", RUST),
@@ -44,8 +46,10 @@ DRIVERS: dict[str, tuple[str, list[str]]] = {
     "c-tls": ("variants/c-tls", make("raftify_c", "all", "certificates")),
     "hraft-wal": ("peers/hraft-wal", make("peers", "hashicorp")),
     "hraft-boltdb": ("peers/hraft-boltdb", make("peers", "hashicorp")),
+    "hraft-order": ("peers/hraft-order", make("peers", "hashicorp")),
     "etcd": ("peers/etcd", make("peers", "etcd")),
     "pysyncobj": ("peers/pysyncobj", make("peers", "pysyncobj")),
+    "pysyncobj-order": ("peers/pysyncobj-order", make("peers", "pysyncobj")),
     "raftify-py": ("peers/raftify-py", make("peers", "raftify-py")),
 }
 PEERS = [name for name, (folder, _) in DRIVERS.items() if folder.startswith("peers/")]

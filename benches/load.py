@@ -20,11 +20,17 @@ ProposeMany = Callable[[list[bytes]], Awaitable[object]]
 
 #: The longest wait for the answers to the last proposals of a run, in seconds.
 DRAIN = 20.0
+#: The number of keys, unless the payloads are large.
+KEYS = 10_000
 
 
 def say(line: str) -> None:
     # Each line is one write, because the reader notes the time of its arrival.
     os.write(1, line.encode() + b"\n")
+
+
+def key_of(command: bytes) -> int:
+    return int.from_bytes(command[:8], "big")
 
 
 class Map:
@@ -69,7 +75,7 @@ class Window:
     def __init__(self, payload: int) -> None:
         value = os.urandom(payload - 8)
         # This keeps the state at 16 MiB or less for any payload.
-        self._keys = 10_000 if payload <= 4096 else max(1, min(1024, (16 << 20) // payload))
+        self._keys = KEYS if payload <= 4096 else max(1, min(1024, (16 << 20) // payload))
         commands = [struct.pack(">Q", key) + value for key in range(self._keys)]
         #: The commands are made beforehand and lie one after the other in memory, so that only the
         #: library is measured.

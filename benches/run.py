@@ -2,6 +2,7 @@
 alternating windows.
 
     make bench BENCH="[--only 128x1,128x256] [--windows 5] [--secs 1] [--warm 0] [--nodes 3] [--reads] [DRIVER...]"
+    make bench BENCH="--records [--inflight 1,256] [--windows 5] [DRIVER...]"
     make bench BENCH="--archive [--windows 5]"
 
 A driver is one of ours, one for another library, or a folder with a program `node` (README.md). Figures are medians
@@ -16,10 +17,12 @@ import argparse
 import shutil
 import statistics
 import sys
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+import records
 from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, positive, table, take_turns
@@ -69,7 +72,9 @@ def rows_of(side: Side, cell: Cell, reads: bool) -> list[Row]:
     return rows
 
 
-def standing(drivers: list[tuple[str, Path]], size: int) -> list[Side]:
+@contextmanager
+def running_clusters(drivers: list[tuple[str, Path]], size: int) -> Iterator[list[Side]]:
+    """Yields a cluster for each driver, and then checks that its nodes have the same state."""
     sides: list[Side] = []
     twins = [(name + OLDER, folder) for name, folder in drivers if OLDER_PYTHON and name.startswith("python")]
     try:
@@ -78,11 +83,17 @@ def standing(drivers: list[tuple[str, Path]], size: int) -> list[Side]:
             sides.append(side)
             if client := CLIENTS.get(name.removesuffix(OLDER)):
                 side.start_client(client, DATA / str(number) / "client")
-    except BaseException:
-        for side in sides:
+        yield sides
+        # A cluster looks fast if it has left a node behind.
+        behind = [side.name for side in sides if not side.converged()]
+    finally:
+        for number, side in enumerate(sides):
             side.stop()
-        raise
-    return sides
+            shutil.rmtree(DATA / str(number))
+    if behind:
+        raise SystemExit(
+            f"bench: the nodes of {', '.join(behind)} do not hold the same state: their figures do not count"
+        )
 
 
 def measure(sides: list[Side], cells: list[Cell], args: argparse.Namespace) -> None:
@@ -141,8 +152,22 @@ def main() -> int:
     parser.add_argument(
         "--archive", action="store_true", help="only the cost of archiving, which a run without drivers includes"
     )
+    parser.add_argument(
+        "--records", action="store_true", help="only the calls with an order, which a run without drivers includes"
+    )
+    parser.add_argument(
+        "--inflight",
+        type=lambda text: [positive(number) for number in text.split(",")],
+        default=[1, 256],
+        help="of the calls with an order; by default 1,256",
+    )
     parser.add_argument("drivers", nargs="*", metavar="DRIVER", help=f"by default: {' '.join(DEFAULT)}")
     args = parser.parse_args()
+    for name in args.drivers:
+        if args.records and name not in records.DRIVERS:
+            parser.error(f"{name} stores no orders; with --records, name some of {', '.join(records.DRIVERS)}")
+        if not args.records and name in records.DRIVERS and name != records.WITH_BYTES:
+            parser.error(f"{name} stores only orders; add --records")
     if args.reads and {"c", *LOOKUPS}.isdisjoint(args.drivers or DEFAULT):
         parser.error(f"--reads needs one of these drivers: c, {', '.join(LOOKUPS)}")
     shutil.rmtree(DATA, ignore_errors=True)
@@ -152,22 +177,16 @@ def main() -> int:
         if args.archive:
             measure_archiving(args.nodes, args.windows)
             return 0
-        sides = standing(drivers(args.drivers, DEFAULT), args.nodes)
-        try:
-            measure(sides, args.only, args)
-            # A cluster looks fast if it has left a node behind.
-            behind = [side.name for side in sides if not side.converged()]
-        finally:
-            for side in sides:
-                side.stop()
-        if not args.drivers:
-            measure_archiving(args.nodes, args.windows)
+        if args.records or not args.drivers:
+            with running_clusters(drivers(args.drivers, records.DRIVERS), args.nodes) as sides:
+                records.measure(sides, args)
+        if not args.records:
+            with running_clusters(drivers(args.drivers, DEFAULT), args.nodes) as sides:
+                measure(sides, args.only, args)
+            if not args.drivers:
+                measure_archiving(args.nodes, args.windows)
     finally:
         shutil.rmtree(DATA, ignore_errors=True)
-    if behind:
-        raise SystemExit(
-            f"bench: the nodes of {', '.join(behind)} do not hold the same state: their figures do not count"
-        )
     print("\nthe nodes of each hold the same state")
     return 0
 

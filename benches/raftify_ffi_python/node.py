@@ -11,12 +11,19 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from load import CallRun, Run, serve
+from load import CallRun, Run, key_of, serve
+from order_stores import OrderDict, OrderRun, OrderStore, OrderTable, OrderView
 from store import AsyncStore, Store, Table, TableView
 
 from raftify_ffi import Config, Raft
 
-STORES = {"sync": Store, "async": AsyncStore, "class": Table}
+STORES = {
+    "sync": Store,
+    "async": AsyncStore,
+    "class": Table,
+    "order-dict": OrderDict,
+    "order-table": OrderTable,
+}
 
 
 async def main() -> None:
@@ -38,6 +45,12 @@ async def main() -> None:
                 "BENCH": lambda payload: CallRun(payload, raft.call, Table.put),
                 "GET": lambda payload: Run(payload, lambda data: raft.call(Table.get, data[:8])),
                 "GET_FN": lambda payload: Run(payload, lambda data: raft.read(lambda one: one.values.get(data[:8]))),
+            }
+        elif isinstance(store, OrderStore):
+            state = OrderView(store)
+            works = {
+                "BENCH": lambda payload: OrderRun(payload, raft.call),
+                "GET": lambda payload: Run(payload, lambda data: raft.call(OrderStore.get, key_of(data))),
             }
         await serve(args.id, lambda: raft.status.leader_id, raft.propose, state, raft.propose_many, many, works)
 

@@ -18,7 +18,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent.parent))
 
-from load import DRAIN, Map, Window, say
+from load import DRAIN, Map, Window, key_of, say
+from orders import ORDER, Order, summary
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
 
@@ -29,10 +30,15 @@ class Node(SyncObj):  # type: ignore[misc]
         conf = SyncObjConf(journalFile=journal, connectionRetryTime=0.5, appendEntriesUseBatch=False)
         super().__init__(own, others, conf=conf)
         self.map = Map()
+        self.orders: dict[int, Order] = {}
 
     @replicated  # type: ignore[untyped-decorator]
     def put(self, command: bytes) -> None:
         self.map.put(command)
+
+    @replicated  # type: ignore[untyped-decorator]
+    def put_order(self, key: int, order: Order) -> None:
+        self.orders[key] = order
 
     def leader_address(self) -> str:
         leader = self._getLeader()
@@ -82,11 +88,21 @@ class Run(Window):
         return self._result(self._drained.wait(DRAIN))
 
 
+class OrderRun(Run):
+    """Stores the order under each key in turn. The library pickles it."""
+
+    def _propose(self) -> None:
+        begun = time.perf_counter()
+        key = key_of(next(self._commands))
+        self._node.put_order(key, ORDER, callback=lambda _, error: self._answered(begun, error))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--id", type=int, required=True)
     parser.add_argument("--peers", required=True, help="1=host:port,2=host:port,…")
     parser.add_argument("--dir", required=True)
+    parser.add_argument("--orders", action="store_true", help="store orders instead of bytes")
     args = parser.parse_args()
     logging.basicConfig(level=logging.ERROR)
     addresses = {int(number): addr for number, _, addr in (peer.partition("=") for peer in args.peers.split(","))}
@@ -105,13 +121,14 @@ def main() -> None:
         if word == "QUIT":
             break
         if word == "STATE":
-            say(json.dumps(node.map.state()))
+            say(json.dumps(summary(node.orders.copy()) if args.orders else node.map.state()))
         elif word == "BENCH":
             if leader() != args.id:
                 say(json.dumps({"error": "not leader", "leader": leader()}))
                 continue
             payload, inflight, seconds, warmup = map(int, arguments)
-            say(json.dumps(Run(node, payload).measure(inflight, seconds, warmup)))
+            run = OrderRun(node, payload) if args.orders else Run(node, payload)
+            say(json.dumps(run.measure(inflight, seconds, warmup)))
     # PySyncObj's thread does not exit on its own.
     os._exit(0)
 

@@ -147,6 +147,17 @@ def test_queries_are_compared_with_other_reads(tmp_path: Path) -> None:
     assert "times the rate of read(fn)" in done.stdout and "times the rate of VerifyLeader" in done.stdout
 
 
+@pytest.mark.xdist_group("go")
+def test_orders_are_stored_and_queried_beside_other_libraries(tmp_path: Path) -> None:
+    need("go")
+    done = run(["run.py", "--records", "--inflight", "16", "--windows", "1"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith(("| hraft", "| py"))]
+    assert len(rows) == 5 + 4 and all(has_figures(row[2:]) for row in rows), done.stdout
+    assert done.stdout.count("times the CPU time of the call with 128 bytes") == 4
+    assert not any(tmp_path.iterdir())
+
+
 def test_calls_are_measured_beside_a_busy_thread(tmp_path: Path) -> None:
     done = run(["busy_host.py", "--only", "class", "kit", "sql", "--windows", "1"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -218,6 +229,8 @@ def test_what_cannot_be_built_is_left_out_unless_it_was_named(tmp_path: Path) ->
         (["run.py", "--only", "128x1,7x1", "python"], "'7x1'"),
         (["run.py", "--windows", "0", "python"], "'0': a whole number from 1 on"),
         (["run.py", "--reads", "python"], "--reads needs one of these drivers: c, "),
+        (["run.py", "--records", "python"], "python stores no orders"),
+        (["run.py", "hraft-order"], "add --records"),
         (["bridge.py", "nosuch"], "nosuch: a side is c or python"),
         (["bridge.py", "--windows", "0"], "0: a row takes one window or more"),
         (["bridge.py", "--secs", "0"], "0.0: seconds of a window are more than 0"),

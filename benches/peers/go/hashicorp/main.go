@@ -24,8 +24,26 @@ const timeout = 10 * time.Second
 // this value.
 const cached = 512
 
-// machine is the state machine in the form that the library needs.
+// application is a state machine with its workload. A payload begins with its key.
+type application interface {
+	raft.FSM
+	// Encode returns the command to propose.
+	Encode(payload []byte) []byte
+	Lookup(payload []byte) error
+	Facts() map[string]any
+}
+
+// machine stores the payloads as they are.
 type machine struct{ *load.State }
+
+func (machine) Encode(payload []byte) []byte {
+	return payload
+}
+
+func (m machine) Lookup(payload []byte) error {
+	m.Value(payload)
+	return nil
+}
 
 func (m machine) Apply(entry *raft.Log) any {
 	m.Put(entry.Data)
@@ -42,7 +60,7 @@ func (m machine) Restore(from io.ReadCloser) error {
 	return err
 }
 
-type snapshot struct{ *load.State }
+type snapshot struct{ io.WriterTo }
 
 func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	if _, err := s.WriteTo(sink); err != nil {
@@ -55,7 +73,7 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 func (snapshot) Release() {}
 
 type node struct {
-	machine
+	application
 	raft *raft.Raft
 	ids  map[raft.ServerAddress]int
 }
@@ -66,7 +84,7 @@ func (n node) Leader() int {
 }
 
 func (n node) Propose(command []byte) error {
-	return n.raft.Apply(command, timeout).Error()
+	return n.raft.Apply(n.Encode(command), timeout).Error()
 }
 
 // Get is linearizable once this leader has applied a command of its own term.
@@ -74,8 +92,7 @@ func (n node) Get(command []byte) error {
 	if err := n.raft.VerifyLeader().Error(); err != nil {
 		return err
 	}
-	n.Value(command)
-	return nil
+	return n.Lookup(command)
 }
 
 // store is the interface that both logs of the library have.
@@ -97,6 +114,7 @@ func open(kind, dir string) (store, error) {
 
 func main() {
 	kind := flag.String("log", "wal", "wal or boltdb")
+	orders := flag.Bool("orders", false, "store orders instead of bytes")
 	options := load.Parse()
 	logger := hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: os.Stderr})
 	config := raft.DefaultConfig()
@@ -112,7 +130,10 @@ func main() {
 	transport, err := raft.NewTCPTransportWithLogger(self, nil, len(options.Peers), timeout, logger)
 	must(err)
 
-	n := node{machine: machine{load.NewState()}, ids: map[raft.ServerAddress]int{}}
+	n := node{application: machine{load.NewState()}, ids: map[raft.ServerAddress]int{}}
+	if *orders {
+		n.application = newOrderMachine()
+	}
 	var members raft.Configuration
 	for id, addr := range options.Peers {
 		n.ids[raft.ServerAddress(addr)] = id
@@ -120,7 +141,7 @@ func main() {
 		members.Servers = append(members.Servers, member)
 	}
 	must(raft.BootstrapCluster(config, entries, stable, snapshots, transport, members))
-	n.raft, err = raft.NewRaft(config, n.machine, entries, stable, snapshots, transport)
+	n.raft, err = raft.NewRaft(config, n.application, entries, stable, snapshots, transport)
 	must(err)
 	load.Serve(options.ID, n)
 }

@@ -1,0 +1,48 @@
+"""The record that `records.py` measures. `peers/go/hashicorp/orders.go` has the same one in Go."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from decimal import Decimal
+from enum import Enum
+from uuid import UUID
+
+
+class State(Enum):
+    OPEN = "open"
+    PAID = "paid"
+
+
+@dataclass
+class Line:
+    item: str
+    count: int
+    price: Decimal
+
+
+@dataclass
+class Order:
+    id: UUID
+    customer: str
+    state: State
+    placed: datetime
+    lines: list[Line]
+    note: str | None = None
+
+
+ORDER = Order(
+    id=UUID("6f1c2a9e-4b7d-4e35-9a80-3d5c7e1f2b64"),
+    customer="customer-7",
+    state=State.OPEN,
+    placed=datetime(2027, 1, 2, tzinfo=timezone.utc),
+    lines=[Line(f"item-{number}", number, Decimal("19.99")) for number in range(3)],
+)
+
+
+def summary(orders: Mapping[int, Order]) -> dict[str, int]:
+    """Returns the answer to STATE. It counts only the orders that were decoded unchanged."""
+    keys = sorted(key for key, order in orders.items() if order == ORDER)
+    return {"keys": len(keys), "digest": zlib.crc32(repr(keys).encode())}
