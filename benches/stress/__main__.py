@@ -1,6 +1,7 @@
 """`make bench-stress`: figures beside their goals.
 
 make bench-stress BENCH="[--full] [half_load] [failover] [restart] [catching_up] [starting] [idle] [many] [clients] [snapshots] [digests]"
+make bench-stress BENCH="[--cases PATTERNS] [--secs N] [--jobs N] overload"
 """
 
 from __future__ import annotations
@@ -14,10 +15,11 @@ from builds import require_optimised_build
 from cluster import OUT
 from turns import positive
 
-from . import catching_up, clients, digests, failover, half_load, idle, many, restart, snapshots, starting
+from . import catching_up, clients, digests, failover, half_load, idle, many, overload, restart, snapshots, starting
+from .degraded.cases import Options
 from .report import Report
 
-SCENARIOS: dict[str, Callable[[Report, bool], None]] = {
+SCENARIOS: dict[str, Callable[..., None]] = {
     "half_load": half_load.run,
     "failover": failover.run,
     "restart": restart.run,
@@ -28,6 +30,7 @@ SCENARIOS: dict[str, Callable[[Report, bool], None]] = {
     "clients": clients.run,
     "snapshots": snapshots.run,
     "digests": digests.run,
+    "overload": overload.run,
 }
 
 
@@ -38,11 +41,20 @@ def main() -> int:
     parser.add_argument(
         "--kills", type=positive, help="of each cluster in `failover`; by default 5, or 100 with --full"
     )
+    cases = parser.add_argument_group("options of `overload`")
+    cases.add_argument("--cases", type=lambda text: text.split(","), help="names or patterns, such as 'sql-*,etcd-*'")
+    cases.add_argument("--secs", type=positive, help="of each case's measurement")
+    cases.add_argument("--jobs", type=positive, default=1, help="how many cases run at the same time")
     args = parser.parse_args()
     if unknown := set(args.scenarios) - set(SCENARIOS):
         parser.error(f"there is no scenario {', '.join(sorted(unknown))}")
     report = Report(OUT / "stress.jsonl")
-    scenarios = {**SCENARIOS, "failover": partial(failover.run, kills=args.kills)}
+    options = Options(args.cases, args.secs, args.jobs)
+    scenarios = {
+        **SCENARIOS,
+        "failover": partial(failover.run, kills=args.kills),
+        "overload": partial(overload.run, options=options),
+    }
     for name in args.scenarios or scenarios:
         scenarios[name](report, not args.full)
     return 0

@@ -106,8 +106,8 @@ class Service(ABC):
 class Raftify(Service):
     """`raftify_cli serve`, and a blocking client that knows all addresses."""
 
-    def __init__(self, size: int, tls: bool) -> None:
-        super().__init__("raftify", size, tls)
+    def __init__(self, size: int, tls: bool, name: str = "raftify") -> None:
+        super().__init__(name, size, tls)
         self._addrs = {node_id: f"127.0.0.1:{port}" for node_id, port in self.ports.items()}
         (self.directory / "node.toml").write_text(f"[tls]\ncert = {CERT!r}\nkey = {KEY!r}\nca = {CA!r}\n" * tls)
         self._certificates = TlsConfig(CERT, KEY, CA) if tls else None
@@ -166,8 +166,8 @@ class Raftify(Service):
 class Etcd(Service):
     """etcd through its JSON gateway. The client has the advantage of talking to a node that survives."""
 
-    def __init__(self, size: int, tls: bool) -> None:
-        super().__init__("etcd", size, tls)
+    def __init__(self, size: int, tls: bool, name: str = "etcd") -> None:
+        super().__init__(name, size, tls)
         self._peer_ports = dict(zip(self.ports, free_ports(size)))
         if tls:
             self._context = ssl.create_default_context(cafile=CA)

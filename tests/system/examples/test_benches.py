@@ -158,6 +158,24 @@ def test_orders_are_stored_and_queried_beside_other_libraries(tmp_path: Path) ->
     assert not any(tmp_path.iterdir())
 
 
+def stress_figures(arguments: list[str], data: Path) -> dict[tuple[str, str], float]:
+    """Returns the values of a stress run, by case and figure."""
+    done = run(["-m", "stress", *arguments], data)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert not any(data.iterdir())
+    rows = [line.strip("| ").split(" | ") for line in done.stdout.splitlines()[2:]]
+    return {(case, figure): float(value.split()[0].replace(",", "")) for case, figure, value, *_ in rows}
+
+
+def test_overload_is_measured_on_a_class_the_kit_and_sql(tmp_path: Path) -> None:
+    cases = ["class-costly-2x-retries", "kit-costly-light", "sql-costly-2x"]
+    figures = stress_figures(["overload", "--secs", "1", "--cases", ",".join(cases)], tmp_path)
+    # Writes that sleep for 40 ms cannot be faster than this on any machine.
+    assert all(0 < figures[case, "capacity"] <= 25 for case in cases), figures
+    assert ("sql-costly-2x", "failures with an unknown outcome") in figures
+    assert ("kit-costly-light", "locks lost by the light client") in figures
+
+
 def test_calls_are_measured_beside_a_busy_thread(tmp_path: Path) -> None:
     done = run(["busy_host.py", "--only", "class", "kit", "sql", "--windows", "1"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -231,6 +249,7 @@ def test_what_cannot_be_built_is_left_out_unless_it_was_named(tmp_path: Path) ->
         (["run.py", "--reads", "python"], "--reads needs one of these drivers: c, "),
         (["run.py", "--records", "python"], "python stores no orders"),
         (["run.py", "hraft-order"], "add --records"),
+        (["-m", "stress", "overload", "--cases", "nosuch"], "no case matches 'nosuch'; choose from class-"),
         (["bridge.py", "nosuch"], "nosuch: a side is c or python"),
         (["bridge.py", "--windows", "0"], "0: a row takes one window or more"),
         (["bridge.py", "--secs", "0"], "0.0: seconds of a window are more than 0"),
