@@ -1,7 +1,8 @@
 """`make bench-stress`: figures beside their goals.
 
 make bench-stress BENCH="[--full] [half_load] [failover] [restart] [catching_up] [starting] [idle] [many] [clients] [snapshots] [digests]"
-make bench-stress BENCH="[--cases PATTERNS] [--secs N] [--jobs N] overload"
+make bench-stress BENCH="[--cases PATTERNS] [--secs N] [--jobs N] overload|slow_leader"
+make bench-stress BENCH="[--election-timeout SECONDS] [--kills N] silent_leader"
 """
 
 from __future__ import annotations
@@ -15,7 +16,21 @@ from builds import require_optimised_build
 from cluster import OUT
 from turns import positive
 
-from . import catching_up, clients, digests, failover, half_load, idle, many, overload, restart, snapshots, starting
+from . import (
+    catching_up,
+    clients,
+    digests,
+    failover,
+    half_load,
+    idle,
+    many,
+    overload,
+    restart,
+    silent_leader,
+    slow_leader,
+    snapshots,
+    starting,
+)
 from .degraded.cases import Options
 from .report import Report
 
@@ -31,6 +46,8 @@ SCENARIOS: dict[str, Callable[..., None]] = {
     "snapshots": snapshots.run,
     "digests": digests.run,
     "overload": overload.run,
+    "slow_leader": slow_leader.run,
+    "silent_leader": silent_leader.run,
 }
 
 
@@ -39,9 +56,12 @@ def main() -> int:
     parser.add_argument("--full", action="store_true", help="as long and as large as the goals say; else a quick form")
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"some of {', '.join(SCENARIOS)}")
     parser.add_argument(
-        "--kills", type=positive, help="of each cluster in `failover`; by default 5, or 100 with --full"
+        "--kills",
+        type=positive,
+        help="of each cluster in `failover` and `silent_leader`; by default 5, or 100 with --full",
     )
-    cases = parser.add_argument_group("options of `overload`")
+    parser.add_argument("--election-timeout", type=float, default=0.2, help="in `silent_leader`; by default 0.2 s")
+    cases = parser.add_argument_group("options of `overload` and `slow_leader`")
     cases.add_argument("--cases", type=lambda text: text.split(","), help="names or patterns, such as 'sql-*,etcd-*'")
     cases.add_argument("--secs", type=positive, help="of each case's measurement")
     cases.add_argument("--jobs", type=positive, default=1, help="how many cases run at the same time")
@@ -54,6 +74,10 @@ def main() -> int:
         **SCENARIOS,
         "failover": partial(failover.run, kills=args.kills),
         "overload": partial(overload.run, options=options),
+        "slow_leader": partial(slow_leader.run, options=options),
+        "silent_leader": partial(
+            silent_leader.run, options=options, election_timeout=args.election_timeout, stops=args.kills
+        ),
     }
     for name in args.scenarios or scenarios:
         scenarios[name](report, not args.full)

@@ -168,7 +168,7 @@ class Etcd(Service):
 
     def __init__(self, size: int, tls: bool, name: str = "etcd") -> None:
         super().__init__(name, size, tls)
-        self._peer_ports = dict(zip(self.ports, free_ports(size)))
+        self.peer_ports = dict(zip(self.ports, free_ports(size)))
         if tls:
             self._context = ssl.create_default_context(cafile=CA)
             self._context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -180,8 +180,8 @@ class Etcd(Service):
         return f"http{'s' * self.tls}://127.0.0.1:{port}"
 
     def command(self, node_id: int) -> list[str]:
-        clients, peers = self._url(self.ports[node_id]), self._url(self._peer_ports[node_id])
-        cluster = ",".join(f"{one}={self._url(port)}" for one, port in self._peer_ports.items())
+        clients, peers = self._url(self.ports[node_id]), self._url(self.peer_ports[node_id])
+        cluster = ",".join(f"{one}={self._url(port)}" for one, port in self.peer_ports.items())
         options = [f"name={node_id}", f"initial-cluster={cluster}", "logger=zap", "log-level=error"]
         options += [f"listen-client-urls={clients}", f"advertise-client-urls={clients}"]
         options += [f"listen-peer-urls={peers}", f"initial-advertise-peer-urls={peers}"]

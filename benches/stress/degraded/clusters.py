@@ -6,11 +6,12 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from ..services import Etcd, Raftify, Service
+from .narrow_links import NarrowLinks
 
 HERE = Path(__file__).resolve().parent
 SYSTEMS = ["class", "kit", "sql", "etcd"]
@@ -25,6 +26,10 @@ class Setup:
     #: Whether `delay_syncs` works.
     has_slow_syncs: bool = False
     etcd_options: tuple[str, ...] = ()
+    #: The proxies between the nodes, if any.
+    links: NarrowLinks | None = None
+    #: In seconds. Both systems have a default of 1.
+    election_timeout: float | None = None
 
     def launcher(self, node_id: int) -> list[str]:
         return ["./slow_sync", f"sync-{node_id}"] if self.has_slow_syncs else []
@@ -34,10 +39,15 @@ class RaftifyCluster(Raftify):
     def __init__(self, setup: Setup) -> None:
         super().__init__(SIZE, tls=False, name=setup.name)
         self._setup = setup
+        self.peer_ports = self.ports
 
     def command(self, node_id: int) -> list[str]:
         python = os.environ.get("BENCH_PYTHON", sys.executable)
         command = [python, str(HERE / "node.py"), self._setup.system, *self._addrs.values(), f"--id={node_id}"]
+        if links := self._setup.links:
+            command.append(f"--listen=127.0.0.1:{links.listen_ports[node_id]}")
+        if timeout := self._setup.election_timeout:
+            command.append(f"--election-timeout={timeout}")
         return self._setup.launcher(node_id) + command
 
 
@@ -48,13 +58,21 @@ class EtcdCluster(Etcd):
 
     def command(self, node_id: int) -> list[str]:
         command = [*super().command(node_id), "--pre-vote", *self._setup.etcd_options]
+        if links := self._setup.links:
+            command.append(f"--listen-peer-urls={self._url(links.listen_ports[node_id])}")  # the last one counts
+        if timeout := self._setup.election_timeout:
+            millis = round(1000 * timeout)
+            command += [f"--election-timeout={millis}", f"--heartbeat-interval={millis // 10}"]
         return self._setup.launcher(node_id) + command
 
 
 @contextmanager
 def running(setup: Setup) -> Iterator[Service]:
     service = EtcdCluster(setup) if setup.system == "etcd" else RaftifyCluster(setup)
-    with closing(service):
+    with ExitStack() as stack:
+        if setup.links:
+            stack.enter_context(setup.links.in_front_of(service, service.peer_ports))
+        stack.callback(service.close)
         if setup.has_slow_syncs:
             compiler = ["cc", "-pthread", "-o", "slow_sync", str(HERE / "slow_sync.c")]
             subprocess.run(compiler, cwd=service.directory, check=True)

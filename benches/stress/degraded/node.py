@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import time
+from pathlib import Path
 from typing import Any
 
-from raftify_ffi import Config, Replicated, command, kit, run
+from raftify_ffi import Config, Raft, RaftConfig, Replicated, command, kit, run
+
+#: A stalling event loop alternates between these.
+BLOCKED_S, FREE_S = 0.25, 0.025
 
 
 def work(seconds: float) -> int:
@@ -49,16 +54,30 @@ def store_of(system: str, node_id: int) -> Any:
     return kit.SharedState()
 
 
+def stall_file(node_id: int) -> Path:
+    return Path(f"stall-{node_id}")
+
+
+async def stall_on_request(raft: Raft[Any]) -> None:
+    while True:
+        await asyncio.sleep(FREE_S)
+        if stall_file(raft.node_id).exists():
+            work(BLOCKED_S)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("system", choices=["class", "kit", "sql"])
     parser.add_argument("addrs", nargs="+")
     parser.add_argument("--id", type=int, required=True)
+    parser.add_argument("--listen")
+    parser.add_argument("--election-timeout", type=float)
     args = parser.parse_args()
 
-    config = Config(log_dir="data")
+    timing = RaftConfig(election_timeout=args.election_timeout) if args.election_timeout else RaftConfig()
+    config = Config(timing, log_dir="data", listen_addr=args.listen)
     nodes = dict(enumerate(args.addrs, start=1))
-    run(store_of(args.system, args.id), nodes=nodes, node_id=args.id, config=config)
+    run(store_of(args.system, args.id), nodes=nodes, node_id=args.id, config=config, main=stall_on_request)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import sys
 import time
 from abc import ABC, abstractmethod
@@ -98,7 +99,7 @@ class SqlWriter(RaftifyWriter):
 
 
 class EtcdWriter(Writer):
-    """aetcd, which stays with one member. The cost of a write is set by slowing etcd's disk."""
+    """aetcd, which moves to the next member after a failure. The cost of a write is set by slowing etcd's disk."""
 
     async def open(self, stack: AsyncExitStack, ports: list[int]) -> None:
         sys.path.append(str(OUT / "peers" / "clients"))
@@ -108,13 +109,15 @@ class EtcdWriter(Writer):
         self._error = aetcd.ClientError
         self._too_many_requests = grpc.StatusCode.RESOURCE_EXHAUSTED
         own_connection = {"grpc.use_local_subchannel_pool": 1, "grpc.enable_http_proxy": 0}
-        client = aetcd.Client("127.0.0.1", ports[0], timeout=DEADLINE_S, options=own_connection)
-        self._client = await stack.enter_async_context(client)
+        clients = [aetcd.Client("127.0.0.1", port, timeout=DEADLINE_S, options=own_connection) for port in ports]
+        self._clients = itertools.cycle([await stack.enter_async_context(client) for client in clients])
+        self._client = next(self._clients)
 
     async def write(self, value: str, cost: float = 0.0) -> Outcome:
         try:
             await self._client.put(b"key", value.encode())
         except self._error as error:
+            self._client = next(self._clients)
             is_rejected = error.__cause__.code() == self._too_many_requests
             return Outcome.REJECTED if is_rejected else Outcome.UNKNOWN
         return Outcome.SUCCEEDED

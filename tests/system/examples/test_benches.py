@@ -176,6 +176,20 @@ def test_overload_is_measured_on_a_class_the_kit_and_sql(tmp_path: Path) -> None
     assert ("kit-costly-light", "locks lost by the light client") in figures
 
 
+def test_each_fault_of_a_slow_leader_is_measured(tmp_path: Path) -> None:
+    need("cc")
+    cases = ["class-packets", "kit-disk", "class-frozen", "sql-loop"]
+    figures = stress_figures(["slow_leader", "--secs", "1", "--jobs", "2", "--cases", ",".join(cases)], tmp_path)
+    for case in cases:
+        assert figures[case, "before the fault"] > 0
+        assert (case, "writes kept after 10 s") in figures
+
+
+def test_the_pause_of_a_silent_leader_is_measured(tmp_path: Path) -> None:
+    arguments = ["silent_leader", "--kills", "1", "--election-timeout", "0.5", "--cases", "kit-*"]
+    assert stress_figures(arguments, tmp_path)["kit-silent", "median pause"] > 0
+
+
 def test_calls_are_measured_beside_a_busy_thread(tmp_path: Path) -> None:
     done = run(["busy_host.py", "--only", "class", "kit", "sql", "--windows", "1"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
