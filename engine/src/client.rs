@@ -27,6 +27,7 @@ mod session;
 mod session_window;
 mod shortcut;
 mod silence;
+mod timing;
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -42,9 +43,10 @@ use backup::Transfer;
 use cluster::Cluster;
 use deadlines::{for_the_node, timed_out};
 use main_task::{Input, MainTask, Pending};
-use node::{dialling, unreachable_node, PATIENCE};
+use node::{dialling, unreachable_node};
 use repeat::Repeater;
 use request::RequestContext;
+use timing::{DIAL_TIMEOUTS, JOIN_ATTEMPT_TIMEOUT, JOIN_RETRY_INTERVAL};
 
 pub use main_task::ClientSink;
 pub use repeat::{Repeat, Repetition, Schedule};
@@ -244,7 +246,7 @@ pub async fn call(addr: &str, tls: Option<&Arc<Tls>>, request: Request, timeout:
     let deadline = Instant::now() + timeout;
     let asked = async {
         let channel =
-            connect(addr, &HostNames::default(), PATIENCE, dialling(tls).await).await.map_err(unreachable_node)?;
+            connect(addr, &HostNames::default(), DIAL_TIMEOUTS, dialling(tls).await).await.map_err(unreachable_node)?;
         ask(addr, channel, &request, Some(for_the_node(deadline)), &sent).await
     };
     match tokio::time::timeout_at(deadline, asked).await {
@@ -264,7 +266,7 @@ pub async fn ask_to_join(addrs: &[String], tls: Option<&Arc<Tls>>, request: Requ
     let mut useless = 0usize;
     for addr in addrs.iter().cycle() {
         // The request is idempotent: if membership was already granted, it succeeds immediately.
-        let Err(error) = call(addr, tls, request.clone(), Duration::from_secs(10)).await else { return Ok(()) };
+        let Err(error) = call(addr, tls, request.clone(), JOIN_ATTEMPT_TIMEOUT).await else { return Ok(()) };
         let none_to_ask = error.code == ErrorCode::Tls || was_removed(&error);
         useless = if none_to_ask { useless.saturating_add(1) } else { 0 };
         // Whether the rejection is final. A change that was made and then superseded by another is retried.
@@ -277,7 +279,7 @@ pub async fn ask_to_join(addrs: &[String], tls: Option<&Arc<Tls>>, request: Requ
         if refused || useless >= addrs.len() {
             return Err(error);
         }
-        sleep(Duration::from_millis(200)).await;
+        sleep(JOIN_RETRY_INTERVAL).await;
     }
     Ok(())
 }

@@ -14,11 +14,14 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::{Cluster, Route};
-use super::deadlines::{for_the_node, FOR_THE_ANSWER};
+use super::deadlines::for_the_node;
 use super::pacer::InFlight;
 use super::search::{has_not_joined, passed_over, replaced, switch_to_member, switched_from, Reason};
 use super::session_window::CommandSlot;
 use super::silence::gone_silent;
+use super::timing::{
+    ATTEMPT_TIMEOUT, MEMBER_SEARCH_TIMEOUT, REPLY_MARGIN, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN, TRANSFER_TIME_PER_BYTE,
+};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
@@ -26,16 +29,6 @@ use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::call_stream::Asked;
 use crate::transport::rpc::client::{changes_nothing, Sent};
 use crate::transport::rpc::client_connection::ClientConnection;
-
-pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(20);
-pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// How long to wait for one node before retrying on the next, for requests that are safe to retry. It doubles with
-/// each attempt, so that a slow cluster is not flooded with retries.
-const ONE_ATTEMPT: Duration = Duration::from_millis(1500);
-/// Extra time per byte of a command, to allow for its transfer to the node.
-const ONE_BYTE: Duration = Duration::from_micros(1);
-/// The longest wait for a member to respond, before a node that has not joined answers for itself.
-const MEMBER_SEARCH: Duration = Duration::from_secs(5);
 
 /// The first attempt of a request, handed over to a task.
 pub(super) struct FirstSending {
@@ -80,11 +73,11 @@ impl ClientCall<'_> {
             ClientCall::CountsEachTime(_) => None,
             ClientCall::InSession(_, data) => {
                 let bytes = u32::try_from(data.len()).unwrap_or(u32::MAX);
-                Some(ONE_ATTEMPT.saturating_add(ONE_BYTE.saturating_mul(bytes)))
+                Some(ATTEMPT_TIMEOUT.saturating_add(TRANSFER_TIME_PER_BYTE.saturating_mul(bytes)))
             }
             // Each retry would consume another id, so wait for a slow cluster instead.
             ClientCall::Harmless(Request::ReserveId { .. }) => None,
-            ClientCall::Harmless(_) => Some(ONE_ATTEMPT),
+            ClientCall::Harmless(_) => Some(ATTEMPT_TIMEOUT),
         }
     }
 
@@ -213,7 +206,7 @@ async fn until_final(
     progress: &Progress,
     mut first: Option<FirstSending>,
 ) -> Result<Reply> {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = RETRY_BACKOFF_MIN;
     let mut patience = call.patience();
     // How many times the request may switch nodes without backoff: about once per address.
     let mut free = cluster.addrs.len().max(3);
@@ -311,7 +304,7 @@ async fn until_final(
         if progress.earlier() == Committed::No && last_retry.is_some_and(|last| Instant::now() > last) {
             return pending().await;
         }
-        backoff = backoff.saturating_mul(2).min(BACKOFF_MAX);
+        backoff = backoff.saturating_mul(2).min(RETRY_BACKOFF_MAX);
     }
 }
 
@@ -339,7 +332,7 @@ async fn paced(cluster: &Cluster, request: &Request, last_send: Option<Instant>,
 
 /// Whether the remaining time is within the margin reserved for the node's reply.
 fn is_over(deadline: Option<Instant>) -> bool {
-    deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) <= FOR_THE_ANSWER)
+    deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) <= REPLY_MARGIN)
 }
 
 /// Whether the node is no longer in the client's cluster: it was removed, or belongs to another cluster.
@@ -369,7 +362,7 @@ async fn attempt_on_member(
     }
     let status = attempt(cluster, &Request::Status, addr, deadline, patience, progress).await?;
     progress.mark_unsent();
-    let limit = deadline.map_or(MEMBER_SEARCH, for_the_node).min(MEMBER_SEARCH);
+    let limit = deadline.map_or(MEMBER_SEARCH_TIMEOUT, for_the_node).min(MEMBER_SEARCH_TIMEOUT);
     let member = if has_not_joined(&status) { switch_to_member(cluster, addr, limit).await } else { None };
     let (addr, status) = member.unwrap_or_else(|| (addr.to_owned(), status));
     match request {

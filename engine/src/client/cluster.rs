@@ -10,8 +10,9 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::node::{dialling, unreachable_node, Health, Node, PATIENCE};
+use super::node::{dialling, unreachable_node, Health, Node};
 use super::pacer::Pacer;
+use super::timing::DIAL_TIMEOUTS;
 use crate::address;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Request;
@@ -281,7 +282,7 @@ impl Cluster {
 
     /// Opens a dedicated connection to `addr`, for transfers that would delay other requests.
     pub(super) async fn connect_apart(&self, addr: &str) -> Result<SanitizedChannel> {
-        let connected = connect(addr, &self.names, PATIENCE, dialling(self.tls.as_ref()).await).await;
+        let connected = connect(addr, &self.names, DIAL_TIMEOUTS, dialling(self.tls.as_ref()).await).await;
         connected.map_err(unreachable_node)
     }
 

@@ -4,14 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::timing::{MEMBERSHIP_TIMEOUT, REPLY_MARGIN, SNAPSHOT_TIMEOUT};
 use crate::error::{Committed, Error, ErrorCode};
 use crate::request::{Request, Timeout};
-
-/// The maximum time reserved for a reply to reach the client when the node sends it at its deadline.
-pub(super) const FOR_THE_ANSWER: Duration = Duration::from_millis(100);
-/// Lower bounds for the default timeouts of a membership change and of a snapshot.
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) fn timed_out(after: Duration, committed: Committed) -> Error {
     let more = match committed {
@@ -26,7 +21,7 @@ pub(super) fn timed_out(after: Duration, committed: Committed) -> Error {
 /// which is more informative than the client's, then arrives in time.
 pub(super) fn for_the_node(deadline: Instant) -> Duration {
     let left = deadline.saturating_duration_since(Instant::now());
-    left.saturating_sub((left / 10).min(FOR_THE_ANSWER))
+    left.saturating_sub((left / 10).min(REPLY_MARGIN))
 }
 
 pub(super) fn timeout_of(request: &Request, timeout: Timeout, default: Duration) -> Option<Duration> {

@@ -14,14 +14,10 @@ use super::deadlines::for_the_node;
 use super::pacer::InFlight;
 use super::request::{RequestContext, Unfinished};
 use super::session_window::CommandSlot;
+use super::timing::{FAST_PATH_MIN_TIMEOUT, POLL_INTERVAL};
 use crate::request::{Completion, Request, Token};
 use crate::transport::rpc::client::Sent;
 use crate::transport::rpc::connection_event::Answered;
-
-/// The interval between checks for slow requests. A slow request gets its own task after one to two intervals.
-const LOOK: Duration = Duration::from_millis(100);
-/// The minimum timeout for the fast path. Shorter deadlines need a task to be enforced precisely.
-const LEAST_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A request whose first attempt is in flight.
 struct FastCall {
@@ -53,7 +49,7 @@ impl FastCall {
 pub(super) struct FastPath {
     calls: HashMap<Token, FastCall>,
     /// When to next check for slow requests. `None` if the client has been idle for a while.
-    look_at: Option<Instant>,
+    poll_at: Option<Instant>,
 }
 
 impl FastPath {
@@ -65,7 +61,7 @@ impl FastPath {
         new: Unfinished,
     ) -> Option<Unfinished> {
         let Some(route) = route else { return Some(new) };
-        let in_time = new.timeout.is_none_or(|timeout| timeout >= LEAST_TIMEOUT);
+        let in_time = new.timeout.is_none_or(|timeout| timeout >= FAST_PATH_MIN_TIMEOUT);
         if !in_time || self.calls.contains_key(&new.token) {
             return Some(new);
         }
@@ -86,7 +82,7 @@ impl FastPath {
         let slot = slot.map(|(_, slot)| slot);
         self.calls
             .insert(token, FastCall { request, slot, timeout, accepted, route: Arc::clone(route), number, in_flight });
-        self.look_at.get_or_insert_with(|| accepted + LOOK);
+        self.poll_at.get_or_insert_with(|| accepted + POLL_INTERVAL);
         None
     }
 
@@ -120,8 +116,8 @@ impl FastPath {
     }
 
     /// Waits until it is time to call [`Self::overdue`].
-    pub(super) async fn look(&self) {
-        match self.look_at {
+    pub(super) async fn poll_due(&self) {
+        match self.poll_at {
             Some(at) => sleep_until(at).await,
             None => std::future::pending().await,
         }
@@ -130,8 +126,8 @@ impl FastPath {
     /// Returns the requests that have waited too long.
     pub(super) fn overdue(&mut self) -> Vec<Unfinished> {
         let now = Instant::now();
-        self.look_at = (!self.calls.is_empty()).then(|| now + LOOK);
-        self.take(|call| now.duration_since(call.accepted) >= LOOK)
+        self.poll_at = (!self.calls.is_empty()).then(|| now + POLL_INTERVAL);
+        self.take(|call| now.duration_since(call.accepted) >= POLL_INTERVAL)
     }
 
     /// Returns the request with this token, if it is here.

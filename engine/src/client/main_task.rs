@@ -128,7 +128,7 @@ impl MainTask {
                     }
                 }
                 Some(heard) = heard.recv() => self.heard(heard),
-                () = self.fast_path.look() => {
+                () = self.fast_path.poll_due() => {
                     let overdue = self.fast_path.overdue();
                     self.begin_tasks(overdue);
                 }

@@ -1,24 +1,19 @@
 //! The client's connection to one node, and its record of that node's health.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::timing::{AVOID_PERIOD, DIAL_TIMEOUTS};
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
-use crate::transport::connection::connect::{connect, DialTimeouts};
+use crate::transport::connection::connect::connect;
 use crate::transport::connection::host_names::HostNames;
 use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::tls::{DialConfig, Tls};
 use crate::transport::Unreachable;
-
-pub(super) const PATIENCE: DialTimeouts =
-    DialTimeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
-/// How long to avoid a node that failed to reply. This gives the cluster time to replace a partitioned leader.
-const AVOIDED: Duration = Duration::from_secs(2);
 
 /// Everything that the client has observed of one node.
 #[derive(Default)]
@@ -35,13 +30,13 @@ pub(super) struct Health {
 
 impl Health {
     pub(super) fn is_stuck(&self) -> bool {
-        self.stuck.is_some_and(|since| since.elapsed() < AVOIDED)
+        self.stuck.is_some_and(|since| since.elapsed() < AVOID_PERIOD)
     }
 
     /// Whether a connection attempt failed recently. Such a node is skipped; otherwise the client would keep
     /// abandoning a slow node for one that is down.
     pub(super) fn is_down(&self) -> bool {
-        self.failed.as_ref().is_some_and(|(since, _)| since.elapsed() < AVOIDED)
+        self.failed.as_ref().is_some_and(|(since, _)| since.elapsed() < AVOID_PERIOD)
     }
 }
 
@@ -80,8 +75,8 @@ impl Node {
         if let Some((_, why)) = lock(&self.health).failed.as_ref().filter(|(when, _)| *when >= begun) {
             return Err(unreachable_node(why.clone()));
         }
-        let made = match connect(&addr, &names, PATIENCE, dialling(tls.as_ref()).await).await {
-            Ok(made) => ClientConnection::open(made, &addr, PATIENCE.connect, client).await,
+        let made = match connect(&addr, &names, DIAL_TIMEOUTS, dialling(tls.as_ref()).await).await {
+            Ok(made) => ClientConnection::open(made, &addr, DIAL_TIMEOUTS.connect, client).await,
             Err(why) => Err(why),
         };
         match made {

@@ -5,11 +5,11 @@
 //! that are still in flight, and from there it grows slowly. Requests beyond the window wait in arrival order.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::timing::PACER_STALL_TIMEOUT;
 use crate::budget::PER_CALL;
 use crate::error::{ErrorCode, Result};
 use crate::request::{Reply, Request};
@@ -25,9 +25,6 @@ const FIRST_STREAMED_WINDOW_BYTES: usize = 32 << 20;
 /// The first window for larger requests. The smallest node accepts this much from one client.
 const FIRST_LARGE_WINDOW_BYTES: usize = 4 << 20;
 const MIN_WINDOW_BYTES: usize = 256 << 10;
-/// If no request ends for this long, the next one is sent anyway. Those in flight may be waiting for it, such as for
-/// the end of its transaction.
-const STALL: Duration = Duration::from_millis(250);
 
 /// The windows of one client. A node accounts for streamed and larger requests separately, and so does the client.
 pub(super) struct Pacer {
@@ -66,7 +63,7 @@ impl Pacer {
             if let Some(in_flight) = lane.take(bytes, is_stalled) {
                 return in_flight;
             }
-            is_stalled = timeout(STALL, lane.ended.notified()).await.is_err();
+            is_stalled = timeout(PACER_STALL_TIMEOUT, lane.ended.notified()).await.is_err();
         }
     }
 }

@@ -12,10 +12,8 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::attempts::{attempts, ClientCall, Progress};
 use super::cluster::Cluster;
+use super::timing::REPETITION_TIMEOUT;
 use crate::request::{Reply, Request};
-
-/// How long one repetition is retried, unless the interval is longer.
-const REPETITION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// When a command is repeated.
 #[derive(Clone, Copy, Debug)]

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, Instant};
 
-use super::attempts::{attempts, ClientCall, FirstSending, Progress, BACKOFF_MAX, BACKOFF_MIN};
+use super::attempts::{attempts, ClientCall, FirstSending, Progress};
 use super::cluster::{needs_leader, Cluster};
 use super::deadlines::timed_out;
 use super::search::outage;
 use super::session::Session;
 use super::session_window::{CommandSlot, WINDOW};
+use super::timing::{RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{InSession, Reply, Request, Token};
 use crate::transport::connection::jitter::jitter;
@@ -135,7 +136,7 @@ async fn in_session(
     progress: &Progress,
     mut first: Option<FirstSending>,
 ) -> Result<Reply> {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = RETRY_BACKOFF_MIN;
     loop {
         let slot = match held {
             Some(slot) => slot,
@@ -153,7 +154,7 @@ async fn in_session(
         // sessions in a tight loop.
         *held = None;
         sleep(jitter(backoff)).await;
-        backoff = backoff.saturating_mul(2).min(BACKOFF_MAX);
+        backoff = backoff.saturating_mul(2).min(RETRY_BACKOFF_MAX);
     }
 }
 

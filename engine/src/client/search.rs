@@ -14,23 +14,15 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::Cluster;
+use super::timing::{OUTAGE_EXPIRY, PROBE_TIMEOUT, SEARCH_INTERVAL, SEARCH_INTERVAL_MAX};
 use crate::request::{Reply, Request};
 use crate::status::{Role, Status};
 use crate::sys::locks::lock;
 use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::client::Sent;
 
-/// How long a request waits before other members are probed, and the minimum interval between a client's searches.
-/// The delay grows by 50% with each search, so that waiting clients do not overload a slow cluster.
-pub(super) const PAUSE: Duration = Duration::from_millis(600);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How long one member may take to answer.
-pub(super) const ANSWER: Duration = Duration::from_millis(500);
-/// After this long without a probe, the cluster may have recovered unnoticed.
-const OUTAGE_MEMORY: Duration = Duration::from_secs(60);
-
 fn longer(pause: Duration) -> Duration {
-    pause.saturating_add(pause / 2).min(PAUSE_MAX)
+    pause.saturating_add(pause / 2).min(SEARCH_INTERVAL_MAX)
 }
 
 /// Why the client looks for a member to replace a node.
@@ -75,7 +67,7 @@ pub(super) async fn first<F: Future<Output = Option<T>>, T>(all: impl Iterator<I
 
 /// Waits until requests have switched from the unresponsive `addr` to another member.
 pub(super) async fn passed_over(cluster: &Cluster, addr: &str, request: &Request, reason: Reason) {
-    let mut pause = PAUSE;
+    let mut pause = SEARCH_INTERVAL;
     sleep(jitter(pause)).await;
     loop {
         let moved = cluster.moved.notified();
@@ -125,7 +117,7 @@ pub(super) fn search_again(cluster: &Cluster) {
 /// Returns whether one was found. Only one search runs at a time, on behalf of all waiting requests.
 async fn search(cluster: &Cluster, addr: &str, request: &Request, reason: Reason) -> bool {
     let Ok(mut last) = cluster.searching.try_lock() else { return false };
-    if last.is_some_and(|last| last.elapsed() < PAUSE / 2) {
+    if last.is_some_and(|last| last.elapsed() < SEARCH_INTERVAL / 2) {
         return false;
     }
     let others: Vec<_> = cluster.others(addr, request).into_iter().filter(|other| !cluster.is_stuck(other)).collect();
@@ -154,7 +146,7 @@ pub(super) async fn answers(cluster: &Cluster, addr: &str) -> bool {
 
 /// Returns the leader according to a node. The outer `None` means that no member responded in time.
 pub(super) async fn asked_who_leads(cluster: &Cluster, addr: &str) -> Option<Option<String>> {
-    let status = timeout(ANSWER, status_of(cluster, addr)).await.ok()??;
+    let status = timeout(PROBE_TIMEOUT, status_of(cluster, addr)).await.ok()??;
     (!has_not_joined(&status)).then(|| leader_of(&status))
 }
 
@@ -166,7 +158,9 @@ pub(super) fn has_not_joined(status: &Reply) -> bool {
 
 /// Whether the node promptly reports that it has not joined a cluster.
 pub(super) async fn is_unjoined(cluster: &Cluster, addr: &str) -> bool {
-    timeout(ANSWER, status_of(cluster, addr)).await.is_ok_and(|status| status.as_ref().is_some_and(has_not_joined))
+    timeout(PROBE_TIMEOUT, status_of(cluster, addr))
+        .await
+        .is_ok_and(|status| status.as_ref().is_some_and(has_not_joined))
 }
 
 /// Switches from `addr` to the first configured address at which a member responds within `limit`. Returns that
@@ -185,7 +179,7 @@ pub(super) async fn switch_to_member(cluster: &Cluster, addr: &str, limit: Durat
 /// Returns the node's status, or `None` after an error.
 async fn status_of(cluster: &Cluster, addr: &str) -> Option<Reply> {
     let (_, connection) = cluster.channel(addr).await.ok()?;
-    connection.ask(addr, &Request::Status, Some(ANSWER), &Sent::default()).await.ok()
+    connection.ask(addr, &Request::Status, Some(PROBE_TIMEOUT), &Sent::default()).await.ok()
 }
 
 /// Records whether the node at `addr` is paused, and looks for a substitute if one is needed.
@@ -216,16 +210,16 @@ async fn find_substitute(cluster: Arc<Cluster>) {
 pub(super) async fn outage(cluster: &Cluster, limit: Option<Duration>) {
     let Some(limit) = limit else { return pending().await };
     loop {
-        sleep(PAUSE).await;
+        sleep(SEARCH_INTERVAL).await;
         let mut last = cluster.probing.lock().await;
-        if last.is_none_or(|last| last.elapsed() >= PAUSE) {
+        if last.is_none_or(|last| last.elapsed() >= SEARCH_INTERVAL) {
             let asked = cluster
                 .others("", &Request::Read)
                 .into_iter()
                 .map(|addr| async move { leader_of(&status_of(cluster, &addr).await?) });
-            let has_leader = matches!(timeout(ANSWER.saturating_mul(2), first(asked)).await, Ok(Some(_)));
+            let has_leader = matches!(timeout(PROBE_TIMEOUT.saturating_mul(2), first(asked)).await, Ok(Some(_)));
             let mut since = lock(&cluster.leaderless_since);
-            let is_same_outage = last.replace(Instant::now()).is_some_and(|last| last.elapsed() < OUTAGE_MEMORY);
+            let is_same_outage = last.replace(Instant::now()).is_some_and(|last| last.elapsed() < OUTAGE_EXPIRY);
             *since = (!has_leader).then(|| since.filter(|_| is_same_outage).unwrap_or_else(Instant::now));
         }
         if lock(&cluster.leaderless_since).is_some_and(|since| since.elapsed() >= limit) {

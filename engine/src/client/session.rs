@@ -11,7 +11,6 @@
 //!   the log has rejected it, which covers all of its commands.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
@@ -20,15 +19,10 @@ use tokio::time::{sleep, timeout};
 use super::attempts::{attempt, attempts, ClientCall, Progress};
 use super::cluster::Cluster;
 use super::session_window::{CommandSlot, Open};
+use super::timing::{SESSION_CLOSE_TIMEOUT, SESSION_OPEN_GRACE};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Token};
 use crate::sys::locks::lock;
-
-/// How long to keep opening a session after the last waiting command has given up. Without this grace period, a
-/// series of commands with short deadlines would each start over.
-const UNWANTED: Duration = Duration::from_secs(2);
-/// The timeout for telling the cluster that the session is closed.
-const FAREWELL: Duration = Duration::from_millis(300);
 
 /// The result of opening a session, or `None` while it is in progress.
 type Opened = Option<Result<Arc<Open>>>;
@@ -145,7 +139,11 @@ impl Session {
             SessionState::Open(open) => {
                 let (request, addr, progress) =
                     (Request::CloseSession(open.session), cluster.pick(), Progress::default());
-                let _ = timeout(FAREWELL, attempt(cluster, &request, &addr, None, Some(FAREWELL), &progress)).await;
+                let _ = timeout(
+                    SESSION_CLOSE_TIMEOUT,
+                    attempt(cluster, &request, &addr, None, Some(SESSION_CLOSE_TIMEOUT), &progress),
+                )
+                .await;
             }
         }
     }
@@ -156,7 +154,7 @@ async fn open(session: Arc<Session>, cluster: Arc<Cluster>, opening: Arc<Opening
     let unwanted = async {
         loop {
             opening.outcome.closed().await;
-            sleep(UNWANTED).await;
+            sleep(SESSION_OPEN_GRACE).await;
             // While the lock is held, no command can join. A new command either has joined already, or starts a new
             // attempt after this one is abandoned here.
             let mut state = lock(&session.state);

@@ -5,23 +5,17 @@
 //! A proposal that gets no reply over the shortcut falls back to the node that other requests use.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::search::{answers, search_again};
+use super::timing::{SHORTCUT_BACKOFF_MAX, SHORTCUT_BACKOFF_MIN, SHORTCUT_JITTER};
 use crate::address;
 use crate::sys::locks::lock;
 use crate::transport::connection::jitter::jitter;
 use crate::transport::MembersWire;
-
-/// The jitter with which clients connect to a new leader.
-const SPREAD: Duration = Duration::from_millis(200);
-/// The minimum and maximum backoff before retrying a leader that failed to reply.
-const AGAIN: Duration = Duration::from_secs(2);
-const AGAIN_MAX: Duration = Duration::from_secs(60);
 
 /// The client's latest information about the leader, and the task that maintains the shortcut to it.
 #[derive(Default)]
@@ -68,21 +62,21 @@ impl Drop for Guide {
 /// Maintains the shortcut to this leader, unless it is unreachable from this client.
 async fn keep(cluster: Arc<Cluster>, leader: String) {
     if cluster.route_to(leader.clone()).is_none() {
-        sleep(jitter(SPREAD)).await;
+        sleep(jitter(SHORTCUT_JITTER)).await;
         if cluster.channel(&leader).await.is_err() {
             return;
         }
     }
-    let mut again = AGAIN;
+    let mut backoff = SHORTCUT_BACKOFF_MIN;
     loop {
         if answers(&cluster, &leader).await {
             // A node of an older version has no stream of calls.
             let Some(route) = cluster.route_to(leader.clone()) else { return };
             *lock(&cluster.shortcut.route) = Some(route);
             cluster.shortcut.left.notified().await;
-            again = AGAIN;
+            backoff = SHORTCUT_BACKOFF_MIN;
         }
-        sleep(jitter(again)).await;
-        again = again.saturating_mul(2).min(AGAIN_MAX);
+        sleep(jitter(backoff)).await;
+        backoff = backoff.saturating_mul(2).min(SHORTCUT_BACKOFF_MAX);
     }
 }

@@ -2,31 +2,28 @@
 //!
 //! [`super::search`] moves a request to another member at the first doubt, if it is safe to retry. Giving up any other
 //! request makes its outcome unknown, so that needs more evidence: the node has ignored status requests for
-//! [`SILENCE`], and the other members have a leader without it. A node that is only slow, or that no other member can
+//! [`SILENCE_TIMEOUT`], and the other members have a leader without it. A node that is only slow, or that no other member can
 //! replace, keeps its requests.
 
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::node::Node;
-use super::search::{asked_who_leads, first, ANSWER, PAUSE};
+use super::search::{asked_who_leads, first};
+use super::timing::{PROBE_TIMEOUT, SEARCH_INTERVAL, SILENCE_TIMEOUT};
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
 use crate::transport::rpc::client::{ask, Sent};
 
-/// How long a node may ignore status requests.
-const SILENCE: Duration = Duration::from_millis(1500);
-
 /// Waits until the node at `addr` is silent and has been replaced. Returns the error for a request that waits for
 /// it, as if the request had not been sent.
 pub(super) async fn gone_silent(cluster: &Arc<Cluster>, addr: &str) -> Error {
-    sleep(PAUSE).await;
+    sleep(SEARCH_INTERVAL).await;
     let node = cluster.node(addr);
     let start = || {
         let verdict = watch::Sender::new(());
@@ -54,7 +51,7 @@ async fn monitor(cluster: Arc<Cluster>, node: Arc<Node>, addr: String, verdict: 
         loop {
             tokio::select! {
                 biased;
-                () = replies(&cluster, &addr) => sleep(PAUSE).await,
+                () = replies(&cluster, &addr) => sleep(SEARCH_INTERVAL).await,
                 () = replaced_after_silence(&cluster, &addr) => return,
             }
         }
@@ -77,7 +74,7 @@ async fn replies(cluster: &Cluster, addr: &str) {
     };
     // On the shared connection, the probe may be queued behind large commands.
     let dedicated = async {
-        sleep(ANSWER).await;
+        sleep(PROBE_TIMEOUT).await;
         ask(addr, cluster.connect_apart(addr).await?, &Request::Status, None, &Sent::default()).await
     };
     let is_reply = |result: Result<Reply>| !result.is_err_and(|error| error.code == ErrorCode::ConnectionFailed);
@@ -88,9 +85,9 @@ async fn replies(cluster: &Cluster, addr: &str) {
     }
 }
 
-/// Waits for [`SILENCE`], and then until another member reports a leader other than this node.
+/// Waits for [`SILENCE_TIMEOUT`], and then until another member reports a leader other than this node.
 async fn replaced_after_silence(cluster: &Cluster, addr: &str) {
-    sleep(SILENCE).await;
+    sleep(SILENCE_TIMEOUT).await;
     loop {
         let others = cluster.others(addr, &Request::Read);
         let asked = others.iter().map(|other| async move {
@@ -100,6 +97,6 @@ async fn replaced_after_silence(cluster: &Cluster, addr: &str) {
         if first(asked).await.is_some() {
             return;
         }
-        sleep(PAUSE / 2).await;
+        sleep(SEARCH_INTERVAL / 2).await;
     }
 }
