@@ -174,6 +174,10 @@ impl Sink for NodeSink {
         self.machine.is_none().then(|| self.queue.untaken()).flatten()
     }
 
+    fn reports_untaken(&self) -> bool {
+        self.machine.is_none()
+    }
+
     fn started(&self, addr: &str) {
         self.queue.push(Record::started(self.number, addr));
     }

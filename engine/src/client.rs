@@ -3,8 +3,9 @@
 //! as necessary and is still applied at most once.
 //!
 //! [`main_task`] accepts requests. Most are answered quickly, and [`fast_path`] tracks those together; every other
-//! [`request`] gets its own task, and is retried by [`attempts`]. Below them, [`search`] and [`silence`] probe the
-//! nodes, and [`cluster`] chooses one from the health records in [`node`]. The network protocol is in `transport`.
+//! [`request`] gets its own task, and is retried by [`attempts`]. Below them, [`slow_node`], [`search`] and
+//! [`silence`] probe the nodes, and [`cluster`] chooses one from the health records in [`node`]. All durations are in
+//! [`timing`]. The network protocol is in `transport`.
 //!
 //! Invariants (S15, three outcomes):
 //!
@@ -16,6 +17,7 @@ mod attempts;
 mod backup;
 mod cluster;
 mod deadlines;
+mod diagnosis;
 mod fast_path;
 mod main_task;
 mod node;
@@ -27,6 +29,7 @@ mod session;
 mod session_window;
 mod shortcut;
 mod silence;
+mod slow_node;
 mod timing;
 
 use std::path::PathBuf;

@@ -11,14 +11,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{sleep, Instant};
 
 use super::cluster::{Cluster, Route};
 use super::deadlines::for_the_node;
+use super::diagnosis::Condition;
 use super::pacer::InFlight;
 use super::search::{has_not_joined, passed_over, replaced, switch_to_member, switched_from, Reason};
 use super::session_window::CommandSlot;
 use super::silence::gone_silent;
+use super::slow_node::{attempt_expired, condition_of, failed_over};
 use super::timing::{
     ATTEMPT_TIMEOUT, MEMBER_SEARCH_TIMEOUT, REPLY_MARGIN, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN, TRANSFER_TIME_PER_BYTE,
 };
@@ -67,7 +69,7 @@ impl ClientCall<'_> {
         }
     }
 
-    /// Returns how long the first attempt may take; `None`: up to the request's deadline.
+    /// Returns how long the first attempt waits for a node that shows no work; `None`: up to the deadline.
     fn patience(&self) -> Option<Duration> {
         match self {
             ClientCall::CountsEachTime(_) => None,
@@ -251,6 +253,7 @@ async fn until_final(
         };
         progress.attempt_failed(&error);
         let unreachable = error.code == ErrorCode::ConnectionFailed;
+        let is_out_of_time = error.code == ErrorCode::Timeout && is_over(deadline);
         let moved = match (error.code, &error.leader) {
             (ErrorCode::Timeout, _) if cluster.is_bypassed(&addr, &call.request(deadline, progress)) => true,
             // The shortcut pointed to a former leader. Other requests already go to a different node.
@@ -269,6 +272,10 @@ async fn until_final(
             (ErrorCode::Timeout, _) if call.is_idempotent() => {
                 patience = patience.map(|patience| patience.saturating_mul(2));
                 cluster.avoid(&addr);
+                // Another follower would only forward the command to the same leader.
+                if let Some(leader) = cluster.shortcut.route() {
+                    cluster.follow(&addr, &leader.addr);
+                }
                 cluster.addrs.len() > 1
             }
             (ErrorCode::Overloaded | ErrorCode::Timeout | ErrorCode::ResultLost, _) => false,
@@ -288,12 +295,16 @@ async fn until_final(
                 *lock(&progress.last) = Some(error);
             }
         }
+        let request = call.request(deadline, progress);
+        // A working node has used up the time, and no other would be faster. The caller's timer ends the wait.
+        if is_out_of_time && condition_of(cluster, &addr, &request).await == Condition::Working {
+            return pending().await;
+        }
         if moved && free > 0 {
             free = free.saturating_sub(1);
             continue;
         }
         // The cluster may still be running even if all of the configured addresses are unreachable.
-        let request = call.request(deadline, progress);
         tokio::select! {
             biased;
             () = switched_from(cluster, &addr, &request), if unreachable => {}
@@ -371,7 +382,7 @@ async fn attempt_on_member(
     }
 }
 
-/// Sends the request to one node, once. `patience` is how long the answer may take.
+/// Sends the request to one node, once. `patience` is how long the answer may take, unless the node is working.
 pub(super) async fn attempt(
     cluster: &Arc<Cluster>,
     request: &Request,
@@ -386,9 +397,7 @@ pub(super) async fn attempt(
     progress.is_connecting.store(false, Ordering::Relaxed);
     let (number, connection) = reached?;
     let sent = lock(&progress.sent).clone();
-    let until = patience.and_then(|patience| Instant::now().checked_add(patience));
-    let until = until.into_iter().chain(deadline).min();
-    let asked = connection.ask(addr, request, until.map(for_the_node), &sent);
+    let asked = connection.ask(addr, request, deadline.map(for_the_node), &sent);
     outcome(cluster, request, (addr, number), patience, &sent, asked).await
 }
 
@@ -455,8 +464,8 @@ async fn outcome(
     let begun = Instant::now();
     let again = patience.is_some() || changes_nothing(request);
     let over = async {
-        let passed_over = async {
-            passed_over(cluster, addr, request, Reason::NoReply).await;
+        let moved = async {
+            failed_over(cluster, addr, request).await;
             if !again {
                 // Only later requests go to the other node. This one may have been executed, so it keeps waiting,
                 // unless the node turns out to be silent.
@@ -464,8 +473,11 @@ async fn outcome(
             }
         };
         match patience {
-            Some(patience) => drop(timeout(patience, passed_over).await),
-            None => passed_over.await,
+            Some(patience) => tokio::select! {
+                () = moved => {}
+                () = attempt_expired(cluster, addr, request, patience) => {}
+            },
+            None => moved.await,
         }
     };
     let result = tokio::select! {

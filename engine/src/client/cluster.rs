@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::node::{dialling, unreachable_node, Health, Node};
 use super::pacer::Pacer;
-use super::timing::DIAL_TIMEOUTS;
+use super::timing::{Timing, DIAL_TIMEOUTS};
 use crate::address;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Request;
@@ -24,8 +24,9 @@ use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::rpc::log_stream::LogStream;
 use crate::transport::tls::Tls;
+use crate::transport::MembersWire;
 
-fn needs_machine(request: &Request) -> bool {
+pub(super) fn needs_machine(request: &Request) -> bool {
     use Request::{CloseSession, OpenSession, Propose, ProposeInSession, Query, Read};
     matches!(request, Propose(_) | ProposeInSession(..) | OpenSession | CloseSession(_) | Read | Query(_))
 }
@@ -77,6 +78,7 @@ pub(super) struct Cluster {
     learnt: Mutex<Vec<String>>,
     pub(super) shortcut: Shortcut,
     pub(super) pacer: Pacer,
+    timing: Mutex<Timing>,
     /// The member that is used while the current node is paused.
     pub(super) substitute: Mutex<Option<String>>,
     /// When a probe first found no leader. Any sign of one clears it.
@@ -108,6 +110,7 @@ impl Cluster {
             learnt: Mutex::default(),
             shortcut: Shortcut::default(),
             pacer: Pacer::default(),
+            timing: Mutex::default(),
             substitute: Mutex::default(),
             leaderless_since: Mutex::default(),
             probing: tokio::sync::Mutex::default(),
@@ -121,6 +124,18 @@ impl Cluster {
             numbers: AtomicU64::new(0),
             searching: tokio::sync::Mutex::default(),
             moved: Notify::new(),
+        }
+    }
+
+    pub(super) fn timing(&self) -> Timing {
+        *lock(&self.timing)
+    }
+
+    /// Records what the node at `addr` reports about its application and its timing.
+    pub(super) fn note_report(&self, addr: &str, members: &MembersWire) {
+        self.health(addr, |health| health.is_blocked = members.blocked);
+        if let Some(timing) = Timing::reported_in(members) {
+            *lock(&self.timing) = timing;
         }
     }
 
@@ -187,7 +202,12 @@ impl Cluster {
 
     /// Notes that the node has served this request.
     pub(super) fn served(&self, addr: &str, request: &Request) {
-        self.health(addr, |health| health.stuck = None);
+        self.health(addr, |health| {
+            health.stuck = None;
+            if needs_machine(request) {
+                health.served_at = Some(Instant::now());
+            }
+        });
         lock(&self.leaderless_since).take_if(|_| needs_leader(request));
     }
 

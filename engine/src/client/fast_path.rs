@@ -14,7 +14,7 @@ use super::deadlines::for_the_node;
 use super::pacer::InFlight;
 use super::request::{RequestContext, Unfinished};
 use super::session_window::CommandSlot;
-use super::timing::{FAST_PATH_MIN_TIMEOUT, POLL_INTERVAL};
+use super::timing::{Timing, FAST_PATH_MIN_TIMEOUT};
 use crate::request::{Completion, Request, Token};
 use crate::transport::rpc::client::Sent;
 use crate::transport::rpc::connection_event::Answered;
@@ -82,7 +82,7 @@ impl FastPath {
         let slot = slot.map(|(_, slot)| slot);
         self.calls
             .insert(token, FastCall { request, slot, timeout, accepted, route: Arc::clone(route), number, in_flight });
-        self.poll_at.get_or_insert_with(|| accepted + POLL_INTERVAL);
+        self.poll_at.get_or_insert_with(|| accepted + context.cluster.timing().poll_interval());
         None
     }
 
@@ -124,10 +124,10 @@ impl FastPath {
     }
 
     /// Returns the requests that have waited too long.
-    pub(super) fn overdue(&mut self) -> Vec<Unfinished> {
+    pub(super) fn overdue(&mut self, timing: Timing) -> Vec<Unfinished> {
         let now = Instant::now();
-        self.poll_at = (!self.calls.is_empty()).then(|| now + POLL_INTERVAL);
-        self.take(|call| now.duration_since(call.accepted) >= POLL_INTERVAL)
+        self.poll_at = (!self.calls.is_empty()).then(|| now + timing.poll_interval());
+        self.take(|call| now.duration_since(call.accepted) >= timing.poll_interval())
     }
 
     /// Returns the request with this token, if it is here.

@@ -129,7 +129,7 @@ impl MainTask {
                 }
                 Some(heard) = heard.recv() => self.heard(heard),
                 () = self.fast_path.poll_due() => {
-                    let overdue = self.fast_path.overdue();
+                    let overdue = self.fast_path.overdue(self.context.cluster.timing());
                     self.begin_tasks(overdue);
                 }
                 count = inbox.recv_many(&mut inputs, INPUTS) => match count {
@@ -231,6 +231,7 @@ impl MainTask {
             ConnectionEvent::Answers(answers) => self.answered(answers),
             ConnectionEvent::Members { from, members } => {
                 let paused = members.paused;
+                self.context.cluster.note_report(&from, &members);
                 self.guide.told(&self.context.cluster, from.clone(), members);
                 note_pause(&self.context.cluster, &from, paused);
                 if paused {

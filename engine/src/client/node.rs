@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::diagnosis::{Diagnosis, History};
 use super::timing::{AVOID_PERIOD, DIAL_TIMEOUTS};
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
@@ -24,6 +25,10 @@ pub(super) struct Health {
     pub(super) stuck: Option<Instant>,
     /// Whether it has announced that its state machine is paused (S30, snapshot pauses).
     pub(super) is_paused: bool,
+    /// Whether it has announced that its application takes no work. `None` if it does not say.
+    pub(super) is_blocked: Option<bool>,
+    /// When it last served a command or a query.
+    pub(super) served_at: Option<Instant>,
     /// Exists while a task probes the node, and tells the waiting requests if it has gone silent.
     pub(super) monitor: Option<watch::Sender<()>>,
 }
@@ -40,11 +45,20 @@ impl Health {
     }
 }
 
+/// The results of the checks on a node that was slow to reply.
+#[derive(Default)]
+pub(super) struct Checks {
+    pub(super) history: History,
+    pub(super) latest: Option<(Instant, Diagnosis)>,
+}
+
 /// One address. The first request that needs it connects, and the others wait.
 #[derive(Default)]
 pub(super) struct Node {
     channel: tokio::sync::Mutex<Option<(u64, ClientConnection)>>,
     pub(super) health: Mutex<Health>,
+    /// Held during a check.
+    pub(super) checks: tokio::sync::Mutex<Checks>,
 }
 
 impl Node {

@@ -14,14 +14,14 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::Cluster;
-use super::timing::{OUTAGE_EXPIRY, PROBE_TIMEOUT, SEARCH_INTERVAL, SEARCH_INTERVAL_MAX};
+use super::timing::{OUTAGE_EXPIRY, OUTAGE_PROBE_INTERVAL, PROBE_TIMEOUT, SEARCH_INTERVAL_MAX};
 use crate::request::{Reply, Request};
 use crate::status::{Role, Status};
 use crate::sys::locks::lock;
 use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::client::Sent;
 
-fn longer(pause: Duration) -> Duration {
+pub(super) fn longer(pause: Duration) -> Duration {
     pause.saturating_add(pause / 2).min(SEARCH_INTERVAL_MAX)
 }
 
@@ -30,6 +30,8 @@ fn longer(pause: Duration) -> Duration {
 pub(super) enum Reason {
     /// The node has not replied to a request. It may only be slow.
     NoReply,
+    /// The node has not even replied to a status request.
+    NoStatus,
     /// The client has no connection to the node.
     NoConnection,
 }
@@ -67,8 +69,13 @@ pub(super) async fn first<F: Future<Output = Option<T>>, T>(all: impl Iterator<I
 
 /// Waits until requests have switched from the unresponsive `addr` to another member.
 pub(super) async fn passed_over(cluster: &Cluster, addr: &str, request: &Request, reason: Reason) {
-    let mut pause = SEARCH_INTERVAL;
-    sleep(jitter(pause)).await;
+    sleep(jitter(cluster.timing().search_interval())).await;
+    search_until_moved(cluster, addr, request, reason).await;
+}
+
+/// Like [`passed_over`], but starts to search immediately.
+pub(super) async fn search_until_moved(cluster: &Cluster, addr: &str, request: &Request, reason: Reason) {
+    let mut pause = cluster.timing().search_interval();
     loop {
         let moved = cluster.moved.notified();
         if cluster.pick_for(request) != addr {
@@ -117,7 +124,7 @@ pub(super) fn search_again(cluster: &Cluster) {
 /// Returns whether one was found. Only one search runs at a time, on behalf of all waiting requests.
 async fn search(cluster: &Cluster, addr: &str, request: &Request, reason: Reason) -> bool {
     let Ok(mut last) = cluster.searching.try_lock() else { return false };
-    if last.is_some_and(|last| last.elapsed() < SEARCH_INTERVAL / 2) {
+    if last.is_some_and(|last| last.elapsed() < cluster.timing().search_interval() / 2) {
         return false;
     }
     let others: Vec<_> = cluster.others(addr, request).into_iter().filter(|other| !cluster.is_stuck(other)).collect();
@@ -127,7 +134,7 @@ async fn search(cluster: &Cluster, addr: &str, request: &Request, reason: Reason
             // The others may not have noticed yet that this leader is stuck.
             Some(leader) => leader != addr,
             // Some requests, such as for the status, need no leader.
-            None => !answers(cluster, addr).await,
+            None => reason == Reason::NoStatus || !answers(cluster, addr).await,
         };
         is_better.then_some(other)
     });
@@ -177,7 +184,7 @@ pub(super) async fn switch_to_member(cluster: &Cluster, addr: &str, limit: Durat
 }
 
 /// Returns the node's status, or `None` after an error.
-async fn status_of(cluster: &Cluster, addr: &str) -> Option<Reply> {
+pub(super) async fn status_of(cluster: &Cluster, addr: &str) -> Option<Reply> {
     let (_, connection) = cluster.channel(addr).await.ok()?;
     connection.ask(addr, &Request::Status, Some(PROBE_TIMEOUT), &Sent::default()).await.ok()
 }
@@ -210,9 +217,9 @@ async fn find_substitute(cluster: Arc<Cluster>) {
 pub(super) async fn outage(cluster: &Cluster, limit: Option<Duration>) {
     let Some(limit) = limit else { return pending().await };
     loop {
-        sleep(SEARCH_INTERVAL).await;
+        sleep(OUTAGE_PROBE_INTERVAL).await;
         let mut last = cluster.probing.lock().await;
-        if last.is_none_or(|last| last.elapsed() >= SEARCH_INTERVAL) {
+        if last.is_none_or(|last| last.elapsed() >= OUTAGE_PROBE_INTERVAL) {
             let asked = cluster
                 .others("", &Request::Read)
                 .into_iter()

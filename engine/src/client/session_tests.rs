@@ -315,6 +315,7 @@ fn an_opening_of_unknown_outcome_is_repeated_and_nothing_is_sent_before() {
         let mut asker = asker(&[&node]);
         assert_eq!(asker.ask(propose(), Timeout::Default).await, applied(1).unwrap());
         assert_eq!(lock(&ledger).opened, 3);
+        lock(&node.asked).retain(|request| *request != Request::Status);
         assert!(matches!(&lock(&node.asked)[3], Request::ProposeInSession(place, _) if place.session == 3));
     });
 }

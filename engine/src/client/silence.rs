@@ -1,8 +1,8 @@
 //! Detects a node that has gone silent: its connections stay open, but it replies to nothing.
 //!
-//! [`super::search`] moves a request to another member at the first doubt, if it is safe to retry. Giving up any other
+//! [`super::slow_node`] moves a request after one missed probe, if it is safe to retry. Giving up any other
 //! request makes its outcome unknown, so that needs more evidence: the node has ignored status requests for
-//! [`SILENCE_TIMEOUT`], and the other members have a leader without it. A node that is only slow, or that no other member can
+//! the silence timeout, and the other members have a leader without it. A node that is only slow, or that no other member can
 //! replace, keeps its requests.
 
 use std::future::pending;
@@ -14,7 +14,6 @@ use tokio::time::sleep;
 use super::cluster::Cluster;
 use super::node::Node;
 use super::search::{asked_who_leads, first};
-use super::timing::{PROBE_TIMEOUT, SEARCH_INTERVAL, SILENCE_TIMEOUT};
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
@@ -23,7 +22,7 @@ use crate::transport::rpc::client::{ask, Sent};
 /// Waits until the node at `addr` is silent and has been replaced. Returns the error for a request that waits for
 /// it, as if the request had not been sent.
 pub(super) async fn gone_silent(cluster: &Arc<Cluster>, addr: &str) -> Error {
-    sleep(SEARCH_INTERVAL).await;
+    sleep(cluster.timing().search_interval()).await;
     let node = cluster.node(addr);
     let start = || {
         let verdict = watch::Sender::new(());
@@ -51,7 +50,7 @@ async fn monitor(cluster: Arc<Cluster>, node: Arc<Node>, addr: String, verdict: 
         loop {
             tokio::select! {
                 biased;
-                () = replies(&cluster, &addr) => sleep(SEARCH_INTERVAL).await,
+                () = replies(&cluster, &addr) => sleep(cluster.timing().search_interval()).await,
                 () = replaced_after_silence(&cluster, &addr) => return,
             }
         }
@@ -74,7 +73,7 @@ async fn replies(cluster: &Cluster, addr: &str) {
     };
     // On the shared connection, the probe may be queued behind large commands.
     let dedicated = async {
-        sleep(PROBE_TIMEOUT).await;
+        sleep(cluster.timing().silence_timeout() / 3).await;
         ask(addr, cluster.connect_apart(addr).await?, &Request::Status, None, &Sent::default()).await
     };
     let is_reply = |result: Result<Reply>| !result.is_err_and(|error| error.code == ErrorCode::ConnectionFailed);
@@ -85,9 +84,9 @@ async fn replies(cluster: &Cluster, addr: &str) {
     }
 }
 
-/// Waits for [`SILENCE_TIMEOUT`], and then until another member reports a leader other than this node.
+/// Waits for the silence timeout, and then until another member reports a leader other than this node.
 async fn replaced_after_silence(cluster: &Cluster, addr: &str) {
-    sleep(SILENCE_TIMEOUT).await;
+    sleep(cluster.timing().silence_timeout()).await;
     loop {
         let others = cluster.others(addr, &Request::Read);
         let asked = others.iter().map(|other| async move {
@@ -97,6 +96,6 @@ async fn replaced_after_silence(cluster: &Cluster, addr: &str) {
         if first(asked).await.is_some() {
             return;
         }
-        sleep(SEARCH_INTERVAL / 2).await;
+        sleep(cluster.timing().search_interval() / 2).await;
     }
 }

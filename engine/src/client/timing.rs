@@ -1,8 +1,9 @@
-//! All durations of the client.
+//! All durations of the client. Those in [`Timing`] follow the cluster's election timeout.
 
 use std::time::Duration;
 
 use crate::transport::connection::connect::DialTimeouts;
+use crate::transport::MembersWire;
 
 // Deadlines.
 
@@ -20,7 +21,7 @@ pub(super) const FAST_PATH_MIN_TIMEOUT: Duration = Duration::from_millis(400);
 
 pub(super) const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub(super) const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// How long to wait for one node before retrying on the next, for requests that are safe to retry.
+/// How long a command that is safe to retry waits for a node that shows no sign of work.
 /// It doubles with each attempt, so that a slow cluster is not flooded with retries.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Extra time per byte of a command, to allow for its transfer to the node.
@@ -48,19 +49,105 @@ pub(super) const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 // Failover.
 
-/// The interval between checks for slow requests, which leave the fast path after one or two.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The first interval between searches for another member. It grows with each search, so that
-/// waiting clients do not overload a slow cluster.
-pub(super) const SEARCH_INTERVAL: Duration = Duration::from_millis(600);
+/// How long a node may apply nothing, once another member has applied all of that node's backlog.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_millis(250);
+/// The same for a node that is making progress.
+pub(super) const LAG_TIMEOUT: Duration = Duration::from_millis(1500);
 pub(super) const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// How long one member may take to answer a search.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a node may ignore status requests before the requests that cannot be retried fail.
-pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to avoid a node that failed to reply, so that the cluster can replace it as leader.
 pub(super) const AVOID_PERIOD: Duration = Duration::from_secs(2);
 /// The longest wait for a member to respond, before a node that has not joined answers for itself.
 pub(super) const MEMBER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between probes for `leader_timeout`.
+pub(super) const OUTAGE_PROBE_INTERVAL: Duration = Duration::from_millis(600);
 /// After this long without a probe, the cluster may have recovered unnoticed.
 pub(super) const OUTAGE_EXPIRY: Duration = Duration::from_secs(60);
+
+/// Below this range, clients would flood the nodes with probes. Above it, they would stay with a
+/// silent follower for longer, although leaving one needs no election.
+const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(100);
+const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The durations that depend on how fast the cluster replaces a silent leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Timing {
+    election_timeout: Duration,
+    heartbeat_interval: Duration,
+}
+
+impl Default for Timing {
+    /// The timing of a node with the default settings.
+    fn default() -> Self {
+        Timing { election_timeout: Duration::from_secs(1), heartbeat_interval: Duration::from_millis(200) }
+    }
+}
+
+impl Timing {
+    /// Returns the timing that a node reports. A node of an older release reports none.
+    pub(super) fn reported_in(members: &MembersWire) -> Option<Self> {
+        let election_timeout = Duration::from_millis(members.election_timeout_ms);
+        (!election_timeout.is_zero()).then(|| Timing {
+            election_timeout: election_timeout.clamp(MIN_ELECTION_TIMEOUT, MAX_ELECTION_TIMEOUT),
+            heartbeat_interval: Duration::from_millis(members.heartbeat_interval_ms),
+        })
+    }
+
+    /// The interval between polls for slow requests, which leave the fast path after one or two.
+    pub(super) fn poll_interval(self) -> Duration {
+        self.election_timeout / 10
+    }
+
+    /// How long a request waits before the client checks on its node.
+    pub(super) fn first_check_delay(self) -> Duration {
+        self.election_timeout / 5
+    }
+
+    /// The interval between checks on a node, and the time that it has to respond to one.
+    pub(super) fn check_interval(self) -> Duration {
+        (self.election_timeout * 3 / 4).min(Duration::from_millis(250))
+    }
+
+    /// How long a leader and its follower may hear nothing of each other and still be in contact.
+    pub(super) fn contact_timeout(self) -> Duration {
+        let least = self.election_timeout.min(Duration::from_millis(400));
+        self.heartbeat_interval.saturating_mul(2).max(least)
+    }
+
+    /// The first interval between searches for another member. It grows with each search, so that
+    /// waiting clients do not overload a slow cluster.
+    pub(super) fn search_interval(self) -> Duration {
+        self.election_timeout * 3 / 5
+    }
+
+    /// How long a node may ignore status requests before the requests that cannot be retried fail.
+    pub(super) fn silence_timeout(self) -> Duration {
+        (self.election_timeout * 4).min(Duration::from_millis(1500))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reported(election_timeout_ms: u64) -> Option<Timing> {
+        Timing::reported_in(&MembersWire { election_timeout_ms, heartbeat_interval_ms: 200, ..MembersWire::default() })
+    }
+
+    #[test]
+    fn a_silent_node_is_noticed_in_about_the_time_of_an_election() {
+        for timeout_ms in [100, 200, 500, 1000] {
+            let timing = reported(timeout_ms).unwrap();
+            let noticed = timing.poll_interval() * 2 + timing.first_check_delay() + timing.check_interval();
+            assert!(noticed <= Duration::from_millis(timeout_ms) * 6 / 5, "{timeout_ms}");
+        }
+    }
+
+    #[test]
+    fn a_missing_timeout_is_unknown_and_an_extreme_one_is_limited() {
+        assert_eq!(reported(0), None);
+        assert_eq!(reported(1), reported(100));
+        assert_eq!(reported(u64::MAX), Some(Timing::default()));
+    }
+}

@@ -46,6 +46,10 @@ pub trait Sink: Send + Sync + 'static {
     fn untaken(&self) -> Option<u64> {
         None
     }
+    /// Whether [`Self::untaken`] can tell.
+    fn reports_untaken(&self) -> bool {
+        false
+    }
     /// Called once, when the snapshot is restored and the node listens at this address.
     fn started(&self, addr: &str);
     /// The last call: `Ok` after `close`, otherwise the error that ended the node.

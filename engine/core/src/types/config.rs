@@ -623,7 +623,15 @@ impl Config {
     }
 
     pub fn election_timeout(&self) -> Duration {
-        self.tick_interval.saturating_mul(u32::try_from(self.election_tick).unwrap_or(u32::MAX))
+        self.duration_of(self.election_tick)
+    }
+
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.duration_of(self.heartbeat_tick)
+    }
+
+    pub fn duration_of(&self, ticks: u64) -> Duration {
+        self.tick_interval.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 
     /// The age at which a write counts as hung (S4, hung disk).

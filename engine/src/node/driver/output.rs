@@ -174,6 +174,8 @@ impl Driver {
         let members = self.core.cluster().members();
         let leads = status.leader_id == Some(self.options.node_id);
         let leader = members.iter().find(|member| !leads && status.leader_id == Some(member.id));
+        let config = &self.options.config;
+        let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         MembersWire {
             addrs: members.iter().map(|member| member.addr.clone()).collect(),
             term: status.term,
@@ -181,6 +183,9 @@ impl Driver {
             leader: leader.map(|member| member.addr.clone()).unwrap_or_default(),
             cluster: self.core.incarnation().map(Uid::to_bytes).unwrap_or_default(),
             paused: self.pause.is_announced(),
+            blocked: self.is_program_blocked(),
+            election_timeout_ms: millis(config.election_timeout()),
+            heartbeat_interval_ms: millis(config.heartbeat_interval()),
         }
     }
 

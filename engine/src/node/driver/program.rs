@@ -1,7 +1,12 @@
 //! Detects a hung application. The node runs on its own threads, so it would otherwise remain leader while the
 //! application applies no commands and answers no requests.
 
+use std::time::Duration;
+
 use super::Driver;
+
+/// How long the application may take no work before clients hear of it.
+const BLOCKED_AFTER: Duration = Duration::from_millis(300);
 
 /// Counts the ticks during which the application has consumed none of its queued work. Unlike time, ticks stop when
 /// the whole process is paused, for example by a debugger or a machine suspend.
@@ -22,6 +27,12 @@ impl Program {
 }
 
 impl Driver {
+    /// Whether the application has stopped taking work, or `None` if the sink cannot tell.
+    pub(super) fn is_program_blocked(&self) -> Option<bool> {
+        let stalled_for = self.options.config.duration_of(self.program.ticks);
+        self.sink.reports_untaken().then_some(stalled_for >= BLOCKED_AFTER)
+    }
+
     /// Transfers leadership while the application is hung, retrying until another node takes over. A leader with no
     /// possible successor remains leader.
     pub(super) fn watch_program(&mut self) {

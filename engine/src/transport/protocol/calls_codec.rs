@@ -65,6 +65,14 @@ pub struct MembersWire {
     /// Whether the sender's state machine is paused, so that another member would reply sooner.
     #[prost(bool, tag = "16")]
     pub paused: bool,
+    /// Whether the sender's application has stopped taking work. `None` if the sender cannot tell.
+    #[prost(bool, optional, tag = "17")]
+    pub blocked: Option<bool>,
+    /// The sender's timing. A node of an older release sends 0.
+    #[prost(uint64, tag = "18")]
+    pub election_timeout_ms: u64,
+    #[prost(uint64, tag = "19")]
+    pub heartbeat_interval_ms: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -130,6 +138,9 @@ pub fn decode_members(message: &[u8]) -> Option<MembersWire> {
                 4 => members.leader = text(field)?,
                 5 => members.cluster = field.to_vec(),
                 16 => members.paused = decode_varint(&mut field)? != 0,
+                17 => members.blocked = Some(decode_varint(&mut field)? != 0),
+                18 => members.election_timeout_ms = decode_varint(&mut field)?,
+                19 => members.heartbeat_interval_ms = decode_varint(&mut field)?,
                 _ => {}
             }
             Ok(())
@@ -246,9 +257,11 @@ mod tests {
         #[test]
         fn members_arrive_as_they_were_and_are_no_answers(
             addrs in prop::collection::vec(".*", 0..MOST_MEMBERS), term: u64, leads: bool, leader: String,
-            cluster: Vec<u8>, paused: bool,
+            cluster: Vec<u8>, paused: bool, blocked: Option<bool>, election_timeout_ms: u64, heartbeat_interval_ms: u64,
         ) {
-            let members = MembersWire { addrs, term, leads, leader, cluster, paused };
+            let members = MembersWire {
+                addrs, term, leads, leader, cluster, paused, blocked, election_timeout_ms, heartbeat_interval_ms,
+            };
             let message = encode_members(members.clone());
             prop_assert_eq!(decode_members(&message), Some(members));
             prop_assert_eq!(answers(&message).unwrap(), vec![]);

@@ -1,0 +1,248 @@
+//! Decides whether a node that is slow to reply is working, from the statuses of all members.
+//! It has no I/O and no clock.
+//!
+//! Resending a request adds load, and a resent command can no longer fail with a known outcome
+//! (S15, three outcomes). So a request leaves a node that responds only if another member would do
+//! better. If all members are slow or blocked, nothing moves. A node that is wrongly taken for
+//! failing costs one resend, which is safe.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::timing::{Timing, LAG_TIMEOUT, STALL_TIMEOUT};
+use crate::status::Status;
+
+/// How a node serves one kind of request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// Its requests stay until their deadlines.
+    Working,
+    /// It shows neither work nor a fault. Its commands stay for the time limit of one attempt.
+    Unclear,
+    /// It responds, but it is cut off, hung or far behind.
+    Failing,
+    /// It does not respond.
+    Silent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Diagnosis {
+    pub(super) commands: Condition,
+    pub(super) queries: Condition,
+}
+
+impl Diagnosis {
+    fn all(condition: Condition) -> Self {
+        Diagnosis { commands: condition, queries: condition }
+    }
+}
+
+/// What one member reports about itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Report {
+    pub(super) term: u64,
+    pub(super) is_leader: bool,
+    /// Whether it has recently heard from its leader, or as the leader, from a majority.
+    pub(super) is_in_contact: bool,
+    pub(super) last_index: u64,
+    pub(super) commit_index: u64,
+    pub(super) applied_index: u64,
+    /// Whether its application has stopped taking work. `None` if the member does not say.
+    pub(super) is_blocked: Option<bool>,
+}
+
+impl Report {
+    /// `leader` is the status of this member's leader, which reveals a link that fails one way.
+    pub(super) fn new(status: &Status, leader: Option<&Status>, is_blocked: Option<bool>, timing: Timing) -> Self {
+        let hears = |listener: &Status, id| {
+            let silence = listener.peers.get(&id).and_then(|peer| peer.last_seen);
+            let is_recent = silence.is_some_and(|it| it <= timing.contact_timeout().as_secs_f64());
+            is_recent || id == listener.node_id
+        };
+        let is_leader = status.leader_id == Some(status.node_id);
+        let is_in_contact = if is_leader {
+            let heard = status.voters.iter().filter(|id| hears(status, **id)).count();
+            heard > status.voters.len() / 2
+        } else {
+            status.leader_id.is_some_and(|id| hears(status, id))
+                && leader.is_none_or(|leader| hears(leader, status.node_id))
+        };
+        let &Status { term, last_index, commit_index, applied_index, .. } = status;
+        Report { term, is_leader, is_in_contact, last_index, commit_index, applied_index, is_blocked }
+    }
+}
+
+/// The result of asking all members for their status.
+pub(super) struct Observation {
+    /// The node in question, if it has responded.
+    pub(super) node: Option<Report>,
+    /// The other members that have responded.
+    pub(super) others: Vec<Report>,
+    /// Whether the node has just served a command or a query of this client.
+    pub(super) has_served: bool,
+}
+
+/// Measures for how long another member has been done with a node's entire backlog. A smaller lead
+/// means nothing, because members report their progress in batches of different sizes.
+#[derive(Default)]
+struct Lag {
+    backlog_end: u64,
+    overtaken_at: Option<Instant>,
+}
+
+impl Lag {
+    fn update(&mut self, node: &Report, applied_elsewhere: u64, now: Instant) -> Duration {
+        if node.applied_index >= self.backlog_end {
+            self.backlog_end = node.commit_index.max(applied_elsewhere);
+            self.overtaken_at = None;
+        }
+        let is_overtaken = node.applied_index < self.backlog_end && self.backlog_end <= applied_elsewhere;
+        if !is_overtaken {
+            return Duration::ZERO;
+        }
+        now.saturating_duration_since(*self.overtaken_at.get_or_insert(now))
+    }
+}
+
+/// What earlier observations have shown of one node.
+#[derive(Default)]
+pub(super) struct History {
+    applied_index: u64,
+    missed_last_probe: bool,
+    lag: Lag,
+    /// Like `lag`, but any progress resets it.
+    stall: Lag,
+}
+
+impl History {
+    pub(super) fn diagnose(&mut self, seen: &Observation, now: Instant) -> Diagnosis {
+        let missed_before = std::mem::replace(&mut self.missed_last_probe, seen.node.is_none());
+        match &seen.node {
+            Some(node) => self.diagnose_responding(node, seen, now),
+            // The probe waits behind this client's other requests.
+            None if seen.has_served => Diagnosis::all(Condition::Working),
+            // This process may be the one that was paused.
+            None if seen.others.is_empty() && !missed_before => Diagnosis::all(Condition::Unclear),
+            None => Diagnosis::all(Condition::Silent),
+        }
+    }
+
+    fn diagnose_responding(&mut self, node: &Report, seen: &Observation, now: Instant) -> Diagnosis {
+        let alternatives = || seen.others.iter().filter(|other| other.is_in_contact);
+        if !node.is_in_contact {
+            // During an election, one follower is as good as another.
+            let is_cut_off = node.is_leader || alternatives().next().is_some();
+            return Diagnosis::all(if is_cut_off { Condition::Failing } else { Condition::Unclear });
+        }
+
+        let has_advanced = node.applied_index != self.applied_index;
+        if has_advanced {
+            self.applied_index = node.applied_index;
+            self.stall = Lag::default();
+        }
+        let applied_elsewhere = alternatives().map(|other| other.applied_index).max().unwrap_or(0);
+        let is_stalled = self.stall.update(node, applied_elsewhere, now) >= STALL_TIMEOUT;
+        let is_behind = self.lag.update(node, applied_elsewhere, now) >= LAG_TIMEOUT;
+        let missed_election = alternatives().any(|other| other.term > node.term);
+        if is_stalled || is_behind || missed_election {
+            return Diagnosis::all(Condition::Failing);
+        }
+
+        let has_backlog = node.applied_index < node.last_index;
+        // An idle follower may have failed to forward a command.
+        let serves_commands = node.is_leader || has_backlog || has_advanced;
+        // Without entries to apply, a hung application does not fall behind.
+        let serves_queries = has_backlog
+            || seen.has_served
+            || node.is_blocked == Some(false)
+            || alternatives().all(|other| other.is_blocked == Some(true));
+        Diagnosis {
+            commands: if serves_commands { Condition::Working } else { Condition::Unclear },
+            queries: if serves_queries { Condition::Working } else { Condition::Failing },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::Condition::*;
+    use super::*;
+
+    fn follower(applied_index: u64, commit_index: u64) -> Report {
+        Report {
+            term: 1,
+            is_leader: false,
+            is_in_contact: true,
+            last_index: commit_index,
+            commit_index,
+            applied_index,
+            is_blocked: Some(false),
+        }
+    }
+
+    /// Diagnoses a node at the default interval. Each round has its report and another member's.
+    fn diagnoses(rounds: impl IntoIterator<Item = (Option<Report>, Option<Report>)>) -> Vec<Diagnosis> {
+        let (mut history, mut now) = (History::default(), Instant::now());
+        let diagnose = |(node, other)| {
+            now += Timing::default().check_interval();
+            history.diagnose(&Observation { node, others: Vec::from_iter(other), has_served: false }, now)
+        };
+        rounds.into_iter().map(diagnose).collect()
+    }
+
+    #[test]
+    fn a_responding_node_fails_only_if_another_member_would_do_better() {
+        let idle = follower(5, 5);
+        let blocked = Report { is_blocked: Some(true), ..idle };
+        let cut_off = Report { is_in_contact: false, ..idle };
+        for (case, node, other, commands, queries) in [
+            ("idle follower", idle, idle, Unclear, Working),
+            ("idle leader", Report { is_leader: true, ..idle }, idle, Working, Working),
+            ("all in one slow command", follower(5, 6), follower(5, 6), Working, Working),
+            ("larger batch", follower(5, 90), follower(50, 90), Working, Working),
+            ("hung in a command", follower(5, 6), follower(6, 6), Failing, Failing),
+            ("receives no entries", idle, follower(6, 6), Failing, Failing),
+            ("blocked", blocked, idle, Unclear, Failing),
+            ("all blocked", blocked, blocked, Unclear, Working),
+            ("older release", Report { is_blocked: None, ..idle }, idle, Unclear, Failing),
+            ("cut off", cut_off, idle, Failing, Failing),
+            ("election", cut_off, cut_off, Unclear, Unclear),
+            ("old term", idle, Report { term: 2, ..idle }, Failing, Failing),
+        ] {
+            let second = diagnoses([(Some(node), Some(other)); 2])[1];
+            assert_eq!(second, Diagnosis { commands, queries }, "{case}");
+        }
+    }
+
+    #[test]
+    fn silence_needs_a_second_probe_if_no_member_responds() {
+        assert_eq!(diagnoses([(None, Some(follower(1, 1)))]), [Diagnosis::all(Silent)]);
+        assert_eq!(diagnoses([(None, None); 2]), [Unclear, Silent].map(Diagnosis::all));
+    }
+
+    #[test]
+    fn a_node_that_advances_fails_only_while_it_is_far_behind() {
+        let round = |applied| (Some(follower(applied, 100)), Some(follower(100, 100)));
+        let seen = diagnoses((1..=7).chain([100]).map(round));
+        assert_eq!(seen[5..], [Working, Failing, Working].map(Diagnosis::all));
+    }
+
+    proptest! {
+        /// Both members apply ten entries per round, and report them only at the end of a batch.
+        #[test]
+        fn an_overloaded_node_is_working_until_it_hangs(
+            arrivals in 10..50u64, batch in 1..30u64, other_batch in 1..30u64, hangs_at in 1..40u64,
+        ) {
+            let report = |round: u64, worked: u64, batch| {
+                Some(follower(worked * 10 / batch * batch, 30 + round * arrivals))
+            };
+            let round = |at: u64| (report(at, at.min(hangs_at), batch), report(at, at, other_batch));
+            let seen = diagnoses((0..250).map(round));
+            prop_assert!(seen[..=hangs_at as usize].iter().all(|it| *it == Diagnosis::all(Working)));
+            prop_assert_eq!(seen[249], Diagnosis::all(Failing));
+        }
+    }
+}

@@ -1,0 +1,61 @@
+"""A client leaves its calls with a node that is only slow, and moves them from one that hangs."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from raftify_ffi import RaftConfig, RaftServiceClient
+from support.harness import nodes_in_one_loop, wait_settled
+from support.polling import TIMEOUT
+
+#: Longer than a client waits for a node that shows no sign of work.
+WORK_S = 1.8
+#: A busy machine must not make a member look cut off.
+TIMING = RaftConfig(election_tick=40, heartbeat_tick=15)
+
+
+class Worker:
+    """A store whose commands and queries take as many seconds as they say."""
+
+    def __init__(self) -> None:
+        self.queries = 0
+        self.may_apply = asyncio.Event()
+        self.may_apply.set()
+
+    async def apply(self, command: bytes) -> bytes:
+        await self.may_apply.wait()
+        await asyncio.sleep(float(command))
+        return b"applied"
+
+    async def query(self, query: bytes) -> bytes:
+        self.queries += 1
+        await asyncio.sleep(float(query))
+        return b"answered"
+
+    def snapshot(self) -> bytes:
+        return b""
+
+    def restore(self, data: bytes) -> None:
+        pass
+
+
+async def test_calls_stay_with_a_slow_follower_and_leave_a_hung_one(tmp_path: Path) -> None:
+    async with nodes_in_one_loop(tmp_path, 3, Worker, raft_config=TIMING) as rafts:
+        leader = await wait_settled(rafts)
+        follower = next(raft for raft in rafts if raft is not leader)
+        async with RaftServiceClient.connect(follower.addr, session=True) as client:
+            await client.propose(b"0", timeout=TIMEOUT)
+            before = leader.status.last_index
+
+            await client.propose(b"%f" % WORK_S, timeout=TIMEOUT)
+            await client.query(b"%f" % WORK_S, timeout=TIMEOUT)
+            assert leader.status.last_index == before + 1
+            assert sum(raft.store.queries for raft in rafts) == 1
+
+            follower.store.may_apply.clear()
+            try:
+                assert await client.propose(b"0", timeout=TIMEOUT) == b"applied"
+                assert await client.query(b"0", timeout=TIMEOUT) == b"answered"
+            finally:
+                follower.store.may_apply.set()
