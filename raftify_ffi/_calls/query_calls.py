@@ -151,7 +151,7 @@ def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
 
 def _read(signature: Signature, decode: Callable[[bytes], Any], answer: bytes, *, is_outdated: bool) -> Any:
     try:
-        if signature.result_kind.loose:
+        if signature.result_kind.records:
             check_no_defaults(signature, answer, is_outdated=is_outdated)
         return decode(answer)
     except (ValueError, msgspec.MsgspecError) as error:

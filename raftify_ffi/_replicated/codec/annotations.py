@@ -61,9 +61,9 @@ class Kind(NamedTuple):
     #: Whether a value may be or hold a nan, which is not equal to itself.
     nans: bool
     #: Whether it contains a class. The codec ignores unknown fields of a class, and fills in defaults.
-    loose: bool
+    records: bool
     #: Whether it contains a dataclass. Decoded instances lack the attributes that were not sent.
-    sparse: bool
+    dataclasses: bool
     #: Whether it contains a `datetime`. Encoding converts its time zone to UTC.
     dates: bool
     #: Whether it contains a `datetime` or a `time`, which may have a time zone.
@@ -109,14 +109,14 @@ class Kind(NamedTuple):
 _RECORD_KINDS: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType)
 
 
-class _Look:
+class _TypeWalk:
     """Walks a type once. Raises `TypeError` if a value would not survive a round trip through the codec."""
 
     def __init__(self, version: int | None = None) -> None:
         self._version = version
         self.has_additions = self.named_tuples = self.times = self.json = False
         self.fixed = True
-        self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = (
+        self.sets = self.ints = self.floats = self.nans = self.records = self.dataclasses = self.dates = self.hooks = (
             self.unassigned
         ) = False
         self.enums: dict[str, dict[str, str]] = {}
@@ -226,7 +226,7 @@ class _Look:
         ordered = isinstance(kind, seen.NamedTupleType)
         self.named_tuples |= ordered
         tag = ""
-        self.loose = True
+        self.records = True
         self.hooks |= isinstance(kind, (seen.StructType, seen.DataclassType)) and hasattr(cls, "__post_init__")
         if isinstance(kind, seen.StructType):
             if cls.__struct_config__.omit_defaults:
@@ -247,7 +247,7 @@ class _Look:
                     f"{cls.__name__} is a pydantic dataclass, whose validators and constraints do not run on the nodes; use a "
                     "plain dataclass, with Annotated[..., msgspec.Meta(...)] for constraints"
                 )
-            self.sparse = True
+            self.dataclasses = True
             self.unassigned |= not all(field.init for field in dataclasses.fields(cls))
             self.fixed &= cls.__dataclass_params__.frozen
         elif isinstance(kind, seen.TypedDictType):
@@ -340,13 +340,13 @@ def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
         _reject_crashing_unions(one, visited)
 
 
-def look(annotation: Any, version: int | None = None) -> Kind:
+def analyze_type(annotation: Any, version: int | None = None) -> Kind:
     """Inspects an annotation. Raises `TypeError` for an unsupported type."""
     reject_misplaced(annotation)
     _reject_crashing_unions(annotation, [])
     info = seen.type_info(annotation)
     kind = bare(info)
-    found = _Look(version)
+    found = _TypeWalk(version)
     text = found.text(info)
     values = tuple(added_values_in(info)) if found.has_added_values else ()
     additions = tuple(sorted(additions_in(kind), key=lambda one: one.version)) if found.has_additions else ()
@@ -361,8 +361,8 @@ def look(annotation: Any, version: int | None = None) -> Kind:
         ints=found.ints,
         floats=found.floats,
         nans=found.nans,
-        loose=found.loose,
-        sparse=found.sparse,
+        records=found.records,
+        dataclasses=found.dataclasses,
         dates=found.dates,
         times=found.times,
         hooks=found.hooks,
@@ -388,7 +388,7 @@ def look(annotation: Any, version: int | None = None) -> Kind:
 
 def kind_at(kind: Kind, version: int) -> Kind:
     """Returns the type as a class version sees it: without the fields and values that were added later."""
-    return look(kind.annotation, version) if max(kind.marks, default=0) > version else kind
+    return analyze_type(kind.annotation, version) if max(kind.marks, default=0) > version else kind
 
 
 def _is_plain(field: seen.Field) -> bool:

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from .annotations import Kind, bare, constraints, look, rebuilt
+from .annotations import Kind, analyze_type, bare, constraints, rebuilt
 from .compare import has_extra_attributes
 from .json_type import JsonType, json_type
 from .values import Codec
@@ -78,7 +78,7 @@ class Shape:
         return {typing.get_origin(cls) or cls: one for cls, one in zip(classes, members) if cls is not None}
 
     def _nested(self, annotation: Any) -> Shape:
-        return Shape(look(annotation, self.kind.version))
+        return Shape(analyze_type(annotation, self.kind.version))
 
     def _shape_of(self, info: seen.Type) -> Shape:
         if id(info) not in self._inner:  # `_members` keeps `info` alive

@@ -219,7 +219,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
                 if strict:
                     raise TypeError(f"it contains {lost}")
                 return in_format_1(value)
-            data = _encode(ordered(back, digits=True, offsets=True)) if kind.sparse else codec.encode(back)
+            data = _encode(ordered(back, digits=True, offsets=True)) if kind.dataclasses else codec.encode(back)
         return _encode(ordered(back, digits=True, offsets=True)) if kind.sets else data
 
     def in_format_1(value: Any) -> bytes:

@@ -48,9 +48,9 @@ class ArgumentCodec:
         if any(kind.json for kind in kinds.values()):
             self._decode = partial(_decode_with_json, self._decode)
         #: Whether the codec may accept arguments that are encoded differently than Python would encode them.
-        self.is_ambiguous = any(kind.loose or kind.dates for kind in kinds.values())
+        self.is_ambiguous = any(kind.records or kind.dates for kind in kinds.values())
         #: Whether the decoded arguments may differ even if they are encoded as Python would encode them.
-        self._closely = any(kind.sparse or kind.dates for kind in kinds.values())
+        self._closely = any(kind.dataclasses or kind.dates for kind in kinds.values())
         #: The positions of the arguments that decoding could change. All others are plain scalars.
         self._compared = [number for number, kind in enumerate(kinds.values()) if not kind.scalar]
         self._dates = any(kind.dates for kind in kinds.values())

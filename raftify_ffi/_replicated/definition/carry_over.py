@@ -102,7 +102,7 @@ class CarryOver:
 def has_classes(layout: Layout, name: str) -> bool:
     """Returns whether an attribute holds records, enums or parts, of which another version may have its own copies."""
     kind = layout.fields.get(name)
-    return name in layout.parts or (kind is not None and bool(kind.loose or kind.enums))
+    return name in layout.parts or (kind is not None and bool(kind.records or kind.enums))
 
 
 def _default_of(cls: type[Any], layout: Layout, name: str) -> Callable[[], Any] | None:

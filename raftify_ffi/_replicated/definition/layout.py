@@ -18,7 +18,7 @@ import msgspec
 from ..._legacy.format_1_messages import message_in
 from ..._util.introspect import signature
 from ..codec.added_values import find_value
-from ..codec.annotations import Kind, kind_at, look
+from ..codec.annotations import Kind, analyze_type, kind_at
 from ..codec.shapes import Shape
 from ..codec.validation import check_shape
 from ..codec.values import Codec
@@ -26,7 +26,7 @@ from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
 from ..formats import CLASS_DEFAULT_FORMAT, NO_FORMAT
 from ..table.field import TableType
 from .format_markers import Added
-from .signature import Signature, look_at
+from .signature import Signature, analyze_type_of
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -183,7 +183,7 @@ class Part:
             if found := find_value(data, self.key.hidden_values):
                 raise ValueError(found[1])
             key = self._key(data)
-            if self.key.loose:
+            if self.key.records:
                 check_shape(data, key, _encode(key))
             hash(key)
         except (TypeError, ValueError, RecursionError, msgspec.MsgspecError) as error:
@@ -317,7 +317,7 @@ class Field:
         self.own = kind
         self.kind = stored = self._within_parts(kind)
         if self.is_packed:
-            stored = self._within_parts(look(dict[bytes, bytes]))
+            stored = self._within_parts(analyze_type(dict[bytes, bytes]))
             self.kind = self.kind._replace(
                 text=self.kind.text.replace(kind.text, f"Table{kind.text.removeprefix('dict')}")
             )
@@ -332,7 +332,7 @@ class Field:
             if part.key is not None:
                 annotation = types.GenericAlias(dict, (part.key.annotation, annotation))
         versions = [one.version for one in (kind, *(part.key for part in self.above)) if one and one.version]
-        return look(annotation, versions[0]) if versions else look_at(self.name, annotation)
+        return analyze_type(annotation, versions[0]) if versions else analyze_type_of(self.name, annotation)
 
 
 def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) -> Iterator[Field | Part]:

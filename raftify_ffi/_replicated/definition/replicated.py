@@ -29,7 +29,7 @@ from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
 from .layout import Layout, Marked, Part, needs_no_arguments, rows
 from .methods import ACTIVATION_VERSION, Command, Method
-from .signature import Signature, look_at
+from .signature import Signature, analyze_type_of
 from .upgrades import check_upgrade, lowest_version
 
 T = TypeVar("T")
@@ -148,7 +148,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 annotation = tables[field].as_dict
                 if field in added:
                     added[field] = added[field]._replace(default=tables[field].new)
-            fields[field] = look_at(where, annotation)
+            fields[field] = analyze_type_of(where, annotation)
             marks |= {version: f"{name} in {where}" for version, name in fields[field].marks.items()}
         if new is not None:
             marks[new.version] = where
@@ -257,7 +257,7 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
     for name in layout.attributes:
         if isinstance(getattr(annotation, name, None), types.MemberDescriptorType):
             raise TypeError(f"{where}: {kind} uses __slots__ or slots=True, which is not supported; remove it")
-    keys = None if key is None else look_at(where, key)
+    keys = None if key is None else analyze_type_of(where, key)
     if keys is not None and keys.nans:
         raise TypeError(f"{where}: the key of a part cannot be a float or a Decimal, because NaN never equals a key")
     return Part(where, field, declared_fields_only(annotation), layout, keys)

@@ -16,7 +16,7 @@ from msgspec import msgpack
 from ..._errors import InvalidArgument, Refused
 from ..codec.added_values import AddedValue, find_value
 from ..codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
-from ..codec.annotations import Kind, kind_at, look
+from ..codec.annotations import Kind, analyze_type, kind_at
 from ..codec.values import Codec, answering
 from ..context import RUNNING
 from .arguments import ArgumentCodec
@@ -77,11 +77,11 @@ class Signature:
         _, *parameters = signature.parameters.values()
         _check_method(where, function, parameters, hints)
         markers = {one.name: split_marker(hints[one.name]) for one in parameters}
-        kinds = {name: look_at(f"{where}: {name}", annotation) for name, (annotation, _) in markers.items()}
+        kinds = {name: analyze_type_of(f"{where}: {name}", annotation) for name, (annotation, _) in markers.items()}
         for one in parameters:
             if one.default is not _Parameter.empty:
                 _check_default(f"{where}: {one}", one.default, kinds[one.name].annotation)
-        result = look_at(f"{where}: return type", hints["return"])
+        result = analyze_type_of(f"{where}: return type", hints["return"])
         additions: list[Addition] = []
         for one in parameters:
             annotation, marker = markers[one.name]
@@ -308,9 +308,9 @@ def _check_default(where: str, default: object, annotation: Any) -> None:
         raise TypeError(f"{where}: the default value does not match the annotation: {error}") from None
 
 
-def look_at(where: str, annotation: Any) -> Kind:
+def analyze_type_of(where: str, annotation: Any) -> Kind:
     try:
-        return look(annotation)
+        return analyze_type(annotation)
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
 

@@ -135,7 +135,7 @@ class _Hasher:
             layout = field.above[-1].layout if field.above else interface.layout
             if (marked := layout.marked.get(field.attribute)) is not None:
                 body = _of_value(marked.default())
-                if field.own.loose and field.table is None:
+                if field.own.records and field.table is None:
                     data = Codec(kind_at(field.own, marked.version)).encode(ordered(marked.default(), offsets=True))
                     body = replace(body, by_version=((0, short_hash([data.hex()])),))
                 yield DEFAULT_PREFIX + name, replace(body, activation=marked.version)

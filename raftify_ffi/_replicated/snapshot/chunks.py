@@ -19,7 +19,7 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from ..._util.collector import untracked, untracked_chunks
-from ..codec.annotations import look
+from ..codec.annotations import analyze_type
 from ..codec.shapes import Items, Record, Shape
 from ..definition.layout import Field
 from ..formats import SPLIT_VALUE_FORMAT
@@ -43,7 +43,7 @@ _REFERENCES_PER_STEP: Final = 1 << 13
 
 #: The length of a MessagePack header by its first byte, if it is not 1.
 _HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5, 0xDC: 3, 0xDD: 5, 0xDE: 3, 0xDF: 5}
-_TEXT_SHAPES: Final = {str: Shape(look(str)), bytes: Shape(look(bytes))}
+_TEXT_SHAPES: Final = {str: Shape(analyze_type(str)), bytes: Shape(analyze_type(bytes))}
 
 #: A piece of a row: bytes, or a function that encodes captured values in steps. Its argument turns the read-back check
 #: on. Empty bytes mark the end of a step, here and in the chunks of a job.
@@ -144,7 +144,7 @@ class _Writer:
             else:
                 # From library format 2 on, the loader joins the values of a repeated key. It must recognize the key.
                 joins = self._read_back.interface.format >= SPLIT_VALUE_FORMAT and not (
-                    items.key.kind.nans or items.key.kind.loose
+                    items.key.kind.nans or items.key.kind.records
                 )
                 below = (*prefix, _header(True, 1), *self._segments(items.key, large[0]))
                 yield from self.rows(items.value, large[1], below, max(levels - 1, joins))

@@ -12,7 +12,7 @@ import msgspec
 from ..._capacity.ledger import Account
 from ..codec.added_values import find_value
 from ..codec.additions import Default, fill, strip
-from ..codec.annotations import kind_at, look
+from ..codec.annotations import analyze_type, kind_at
 from ..codec.table_types import TableBacked
 from ..codec.values import Codec, answering
 from ..context import RUNNING
@@ -40,7 +40,7 @@ class TableType:
         if len(arguments := typing.get_args(annotation)) != 2:
             raise TypeError(f"{where}: a Table needs the types of its keys and values, as in Table[str, int]")
         try:
-            self.key, self._value = key_codec(arguments[0]), look(arguments[1])
+            self.key, self._value = key_codec(arguments[0]), analyze_type(arguments[1])
         except TypeError as error:
             raise TypeError(f"{where}: {error}") from None
         #: The dict with the same contents.
@@ -85,7 +85,7 @@ class TableType:
         """Returns whether a table of the other type can be copied without converting its entries."""
         if self.cls is not other.cls or self.as_dict == other.as_dict:
             return self.cls is other.cls
-        mine, theirs = look(self.as_dict), look(other.as_dict)
+        mine, theirs = analyze_type(self.as_dict), analyze_type(other.as_dict)
         return mine.text == theirs.text and not theirs.additions
 
     def new(self) -> TableBackedMapping[Any, Any]:

@@ -67,7 +67,7 @@ def needs_carry_over(old: Interface, new: Interface) -> bool:
     if not new.described()["fields"].items() <= old.described()["fields"].items():
         return True
     return any(
-        field.kind.annotation != old.fields[name].kind.annotation and bool(field.kind.loose or field.kind.enums)
+        field.kind.annotation != old.fields[name].kind.annotation and bool(field.kind.records or field.kind.enums)
         for name, field in new.fields.items()
         if field.table is None
     )

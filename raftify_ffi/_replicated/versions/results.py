@@ -61,7 +61,7 @@ def _reader(own: Signature, active: Signature) -> Callable[[bytes], Any] | None:
                 raise DecodeError(str(error)) from error
 
         return read
-    if not (given.loose or given.enums):
+    if not (given.records or given.enums):
         return active.result
     # An older caller fails only on a result that its narrower type cannot hold.
     return own.result if widening(wanted.annotation, given.annotation) else None

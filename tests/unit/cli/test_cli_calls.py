@@ -17,7 +17,7 @@ import pytest
 from typing_extensions import NotRequired, TypedDict
 
 from raftify_ffi import Json, RaftTimeout, Replicated, command
-from raftify_ffi._replicated.codec.annotations import look
+from raftify_ffi._replicated.codec.annotations import analyze_type
 from raftify_ffi._replicated.codec.type_text import type_of
 from raftify_ffi._replicated.definition.description import MethodDescription, description_of
 from raftify_ffi._replicated.definition.replicated import interface_of
@@ -77,12 +77,12 @@ def methods() -> dict[str, MethodDescription]:
     ],
 )
 def test_the_text_of_a_type_makes_the_same_type(annotation: Any) -> None:
-    text = look(annotation).text
-    assert look(type_of(text)).text == text
+    text = analyze_type(annotation).text
+    assert analyze_type(type_of(text)).text == text
 
 
 def test_fields_that_are_sent_without_names_are_a_tuple() -> None:
-    assert type_of(look(Pair).text) == tuple[int, str]
+    assert type_of(analyze_type(Pair).text) == tuple[int, str]
 
 
 @pytest.mark.parametrize("text", ["", "int | ", "list[int", "complex", "int]", '"a', "{a int}", "{a", "int(ge)"])

@@ -17,7 +17,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument
-from raftify_ffi._replicated.codec.annotations import look
+from raftify_ffi._replicated.codec.annotations import analyze_type
 from raftify_ffi._replicated.codec.values import Codec
 from support.replicated.generated_types import SeasonalZone, fingerprint
 from support.replicated.replica import Replica, holder_of
@@ -195,7 +195,7 @@ async def test_a_default_that_init_does_not_assign_is_stored_and_sent() -> None:
     restarted.machine.restore(await replica.snapshot())
     assert [one.tries for one in restarted.state.values.values()] == [3, 3]
     # Older releases left the field out.
-    assert Codec(look(before)).restore(msgpack.encode({"delay": 1})).tries == 3
+    assert Codec(analyze_type(before)).restore(msgpack.encode({"delay": 1})).tries == 3
 
 
 async def test_a_dict_whose_keys_once_had_another_type_can_be_saved() -> None:
