@@ -3,7 +3,8 @@
 - `generics.py`: classes with type parameters. `hints.py`: resolving annotations.
 - `annotations.py`: the types that survive a round trip, and their text.
 - `type_syntax.py`: the parser of that text. `type_text.py`: the types that it describes.
-- `values.py`: encoding and decoding. `validation.py`: validation of untrusted calls.
+- `lossless.py` and `complete.py`: the values and the data that need no conversion. `records.py`: plain classes.
+- `values.py` and `result_encoder.py`: encoding and decoding. `validation.py`: validation of untrusted calls.
 - `stored.py`: decoding that preserves stored values. `compare.py`: values changed by decoding.
 - `shapes.py`: the pieces of a large value. `zones.py`: time zones in snapshots.
 - `additions.py` and `defaults.py`: `Since`. `added_values.py`: added enum and `Literal` values.

@@ -83,7 +83,7 @@ class Kind(NamedTuple):
     warnings: tuple[str, ...]
     #: Whether it is a plain scalar or a union of them, with or without limits.
     scalar: bool
-    #: The Python types whose values need no further check. Empty if every value needs one.
+    #: The classes of such a scalar's values, if it has no limits. Empty for any other type.
     exact: frozenset[type]
     #: The classes whose fields are all plain scalars other than float.
     flat: frozenset[type]

@@ -29,8 +29,8 @@ from .table_types import UnpackedTable
 _encode: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
 
 #: Two values of one of these types are indistinguishable if they are equal.
-_EXACT_EQUALITY_TYPES: Final = frozenset((type(None), bool, int, str, bytes, date, timedelta, UUID))
-_SCALARS: Final = _EXACT_EQUALITY_TYPES | {float, Decimal}
+EXACT_EQUALITY_TYPES: Final = frozenset((type(None), bool, int, str, bytes, date, timedelta, UUID))
+_SCALARS: Final = EXACT_EQUALITY_TYPES | {float, Decimal}
 _SEQUENCES: Final = (list, tuple)
 _COLLECTIONS: Final = (*_SEQUENCES, *SETS)
 #: The `tzinfo` and `fold` of times for which `==` is enough.
@@ -103,7 +103,7 @@ def _identical(left: list[Any], right: list[Any]) -> bool:
     if kinds != list(map(type, right)):
         return False
     distinct = set(kinds)
-    if distinct <= _EXACT_EQUALITY_TYPES:
+    if distinct <= EXACT_EQUALITY_TYPES:
         return left == right
     if distinct <= _SCALARS:
         try:
@@ -132,7 +132,7 @@ def _identical_of(kind: type[Any], left: list[Any], right: list[Any]) -> bool:
         return left == right
     if kind in SETS:
         found = set(map(type, chain.from_iterable(left + right)))
-        return found <= _EXACT_EQUALITY_TYPES and not found >= {bool, int} and left == right
+        return found <= EXACT_EQUALITY_TYPES and not found >= {bool, int} and left == right
     if kind is datetime or kind is time:
         return all(map(_PLAIN_ZONES.__contains__, map(_zone_of, left + right))) and left == right
     names = field_names(kind)
@@ -150,7 +150,7 @@ def _identical_items(left: list[Any], right: list[Any]) -> bool:
 
 
 @_cached
-def _extra_slots(cls: type[Any]) -> tuple[str, ...]:
+def extra_slots(cls: type[Any]) -> tuple[str, ...]:
     fields = field_names(cls) or ()
     return tuple(
         name
@@ -163,14 +163,14 @@ def _extra_slots(cls: type[Any]) -> tuple[str, ...]:
 def has_extra_attributes(cls: type[Any], records: list[Any]) -> bool:
     if cls.__dictoffset__ and not set(chain.from_iterable(map(vars, records))).issubset(field_names(cls) or ()):
         return True
-    return bool(_extra_slots(cls))
+    return bool(extra_slots(cls))
 
 
 def _extra_attributes(record: Any) -> dict[str, Any]:
     """Returns the attributes that are not fields, except for Python's own caches."""
     cls = type(record)
     ignored = (*(field_names(cls) or ()), "__orig_class__")
-    found = {name: getattr(record, name) for name in _extra_slots(cls) if hasattr(record, name)}
+    found = {name: getattr(record, name) for name in extra_slots(cls) if hasattr(record, name)}
     for name, value in getattr(record, "__dict__", {}).items():
         if name not in ignored and not isinstance(getattr(cls, name, None), functools.cached_property):
             found[name] = value

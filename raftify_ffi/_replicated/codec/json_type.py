@@ -7,6 +7,7 @@ decoder validates `Json`, wherever it occurs in a type.
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -15,8 +16,11 @@ from msgspec import ValidationError
 #: The most levels of lists and dicts. An argument has fewer, so that a command can store it inside another value.
 MAX_DEPTH: Final = 100
 MAX_ARGUMENT_DEPTH: Final = 64
+#: Decoders recurse only this far, so that their result does not depend on the room on the stack.
+_QUICK_DEPTH: Final = 8
 
-_TYPES: Final = frozenset((type(None), bool, int, float, str, list, dict))
+JSON_SCALARS: Final[frozenset[type]] = frozenset((type(None), bool, int, float, str))
+_TYPES: Final = JSON_SCALARS | {list, dict}
 
 
 class JsonType(type):
@@ -27,6 +31,9 @@ class JsonType(type):
 
     def __instancecheck__(cls, value: object) -> bool:
         """Raises instead of returning False, so that the decoder's error has the reason."""
+        if is_json(value, min(cls.depth, _QUICK_DEPTH)):
+            return True
+
         level = [value]
         for _ in range(cls.depth + 1):
             kinds = set(map(type, level))
@@ -51,6 +58,23 @@ def json_type(depth: int) -> Any:
     )
 
 
+def is_json(value: Any, depth: int) -> bool:
+    """Whether the value is valid `Json` with at most `depth` levels."""
+    if type(value) is list:
+        items = value
+    elif type(value) is dict and {str}.issuperset(map(type, value)):
+        items = value.values()  # type: ignore[assignment]
+    else:
+        return type(value) in JSON_SCALARS
+
+    if depth == 0:
+        return False
+    for item in items:  # noqa: SIM110  (a loop is faster than `all`)
+        if type(item) not in JSON_SCALARS and not is_json(item, depth - 1):
+            return False
+    return True
+
+
 def _items_of(values: list[Any]) -> list[Any]:
     containers = (one.values() if type(one) is dict else one for one in values if type(one) in (list, dict))
     return list(chain.from_iterable(containers))
@@ -58,11 +82,16 @@ def _items_of(values: list[Any]) -> list[Any]:
 
 def check_argument_depth(arguments: dict[str, Any]) -> None:
     """Raises `ValidationError` if an argument, decoded without its type, is nested too deeply."""
-    level, depth = list(arguments.values()), 0
-    while level := [one for one in level if type(one) in (list, dict)]:
-        if (depth := depth + 1) > MAX_ARGUMENT_DEPTH:
+    containers: list[tuple[Iterable[Any], int]] = [(arguments.values(), 0)]
+    while containers:
+        items, depth = containers.pop()
+        if depth > MAX_ARGUMENT_DEPTH:
             raise ValidationError(f"an argument is nested more than {MAX_ARGUMENT_DEPTH} levels deep; flatten it")
-        level = _items_of(level)
+        for item in items:
+            if type(item) is dict:
+                containers.append((item.values(), depth + 1))
+            elif type(item) is list:
+                containers.append((item, depth + 1))
 
 
 if TYPE_CHECKING:

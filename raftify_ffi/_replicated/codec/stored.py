@@ -54,7 +54,7 @@ class StoredDecoder:
         stand_ins = [self._member(one) for one in members]
         if self._keep_ints and any(isinstance(one, (seen.FloatType, seen.DecimalType)) for one in members):
             # A union can have only one member that is encoded as an int.
-            stand_ins += [] if any(map(_takes_ints, members)) else [int]
+            stand_ins += [] if any(map(takes_ints, members)) else [int]
         return Union[tuple(stand_ins)]  # noqa: UP007  (the members are only known at run time)
 
     def _member(self, kind: Any) -> Any:
@@ -116,7 +116,7 @@ def _record_like(kind: Any, cls: Any, annotations: dict[str, Any]) -> Any:
     )
 
 
-def _takes_ints(kind: seen.Type) -> bool:
+def takes_ints(kind: seen.Type) -> bool:
     if isinstance(kind, seen.EnumType):
         return any(isinstance(member.value, int) for member in kind.cls)
     return any(isinstance(value, int) for value in kind.values) if isinstance(kind, seen.LiteralType) else False

@@ -15,9 +15,13 @@ from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
+from msgspec import inspect as seen
 from msgspec import msgpack
 
+from .added_values import types_within
+from .annotations import bare
 from .compare import field_names
+from .records import class_of, is_plain_record
 
 #: The containers whose contents Python can list without running their code.
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
@@ -27,12 +31,10 @@ def contents(value: Any) -> Iterator[tuple[type, list[Any]]]:
     """Yields the value and everything in it, breadth first, grouped by type."""
     level = [value]
     while level:
-        kinds = set(map(type, level))
         below: list[Any] = []
-        for kind in kinds:
+        for kind, ones in _by_type(level).items():
             if issubclass(kind, type):
                 continue  # an object refers to its class, too
-            ones = level if len(kinds) == 1 else [one for one in level if type(one) is kind]
             yield kind, ones
             if issubclass(kind, _CONTAINERS):
                 # For a dict these are its values, and its keys unless it has only ever had str keys.
@@ -41,6 +43,17 @@ def contents(value: Any) -> Iterator[tuple[type, list[Any]]]:
                 values = map(attrgetter(*names), ones)
                 below += values if len(names) == 1 else chain.from_iterable(values)
         level = below
+
+
+def _by_type(values: list[Any]) -> dict[type, list[Any]]:
+    kinds = dict.fromkeys(map(type, values))
+    if len(kinds) == 1:
+        return dict.fromkeys(kinds, values)
+
+    groups: dict[type, list[Any]] = {kind: [] for kind in kinds}
+    for value in values:
+        groups[type(value)].append(value)
+    return groups
 
 
 def _check_defaults(read: Any) -> None:
@@ -73,11 +86,32 @@ def _shape(data: bytes) -> Counter[Hashable]:
     return found
 
 
+def keeps_shape(annotation: Any) -> bool:
+    """Whether all complete data of this type (`complete.py`) passes `check_shape`."""
+    return all(_keeps_shape(info) for info, _, _ in types_within(seen.type_info(annotation)))
+
+
+def _keeps_shape(info: seen.Type) -> bool:
+    if isinstance(info, (seen.SetType, seen.FrozenSetType)):
+        return False  # the data may repeat an item
+    if isinstance(info, seen.DictType):
+        return isinstance(bare(info.key_type), (seen.StrType, seen.IntType))  # others have several spellings
+    if isinstance(info, (seen.DataclassType, seen.StructType, seen.NamedTupleType)):
+        cls = class_of(info)
+        return is_plain_record(cls) and not hasattr(cls, "__post_init__")
+    return True
+
+
 def check_shape(sent: bytes | memoryview | msgspec.Raw, read: Any, again: bytes) -> None:
     """Raises `ValueError` if the arguments that were sent have unknown or missing fields. `again` is the decoded value,
     re-encoded.
     """
     _check_defaults(read)
+    compare_shapes(sent, again)
+
+
+def compare_shapes(sent: bytes | memoryview | msgspec.Raw, again: bytes) -> None:
+    """Like `check_shape`, for a decoded value whose dataclasses are known to have all their fields."""
     if (data := bytes(sent)) == again:
         return
     theirs, ours = _shape(data), _shape(again)

@@ -1,12 +1,12 @@
-"""Encodes and decodes fields and results, so that every node produces the same bytes.
+"""Encodes and decodes the values of one type.
 
-msgspec encodes a value by its actual type, not by its annotation. Each value is therefore decoded again with
-its annotation before it is accepted.
+msgspec encodes a value by its actual type, not by its annotation. A value that is not known to be
+lossless (`lossless.py`) is therefore decoded again with its annotation before it is accepted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -15,32 +15,26 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
-from ..._util.canonical import SETS, encode, ordered
-from ..._util.numpy_numbers import encode_numpy
+from ..._util.canonical import encode, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from ..formats import EXACT_VALUE_FORMAT
 from .added_values import find_value
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
-from .compare import identical, loss
+from .complete import CompletenessCheck
+from .lossless import LosslessEncoder
 from .stored import StoredDecoder
-from .table_types import TableBacked
 from .validation import contents
 from .zones import decode_with_zones, has_zones, with_zone
 
 _Encoder = Callable[[Any], bytes]
 _encode: Final[_Encoder] = msgpack.Encoder().encode
-#: Only queries may return numpy's numbers. A command that returns one fails, and old entries must replay to that result.
-_encode_query_result: Final[_Encoder] = msgpack.Encoder(enc_hook=encode_numpy).encode
-
-#: The container types whose empty results are cached.
-_CACHED_EMPTY_TYPES: Final = frozenset((list, dict))
 
 
 class Codec:
     """Encodes and decodes the values of one type."""
 
-    __slots__ = ("_kind", "_lenient", "_stored", "_strict", "read", "read_result")
+    __slots__ = ("_kind", "_lenient", "_stored", "_strict", "is_complete", "lossless", "read", "read_result")
 
     #: Decodes input: values are converted to their declared types, and `__post_init__` may change them.
     read: Callable[[Any], Any]
@@ -55,6 +49,9 @@ class Codec:
         self._strict = msgpack.Decoder(kind.annotation).decode
         self._lenient = msgpack.Decoder(kind.annotation, strict=False).decode
         self._stored: dict[bool, StoredDecoder] = {}
+        self.lossless = LosslessEncoder(kind.annotation, kind.hooks)
+        self.is_complete = CompletenessCheck(kind.annotation).is_complete
+
         self.read = self._read_ints if kind.ints else self._strict
         self.read_result = self._read_stored if kind.hooks else self.read
         if kind.named_tuples:
@@ -88,8 +85,11 @@ class Codec:
 
     def _as_stored(self, data: Any, decoded: Any, keep_ints: bool) -> Any:
         """Returns `decoded`, or decodes `data` again if the ordinary decoder has changed a value."""
-        if not (self._kind.hooks or (keep_ints and self._kind.nans)):
-            return decoded
+        if not self._kind.hooks:
+            may_have_converted_ints = keep_ints and self._kind.nans and not self.is_complete(data)
+            if not may_have_converted_ints:
+                return decoded
+
         with suppress(TypeError):  # `__post_init__` may have stored something that cannot be encoded
             if self.encode(decoded) == bytes(data):
                 return decoded
@@ -102,10 +102,24 @@ class Codec:
 
     def encode(self, value: Any, encoder: _Encoder = _encode) -> bytes:
         """Encodes a value without validating it. Large ints, UTC offsets and defaults are preserved."""
-        if not (self._kind.unassigned or (self._kind.dates and has_offsets(value))):
+        if not (self._kind.unassigned or self._has_offsets(value)):
             with suppress(OverflowError):
                 return encoder(value)
         return encoder(ordered(value, digits=True, offsets=True))
+
+    def _has_offsets(self, value: Any) -> bool:
+        return self._kind.dates and not self.lossless.accepts(value) and has_offsets(value)
+
+    def encode_lossless(self, value: Any) -> bytes | None:
+        """Like `encode`, but returns None unless `restore` would return an identical value. It still
+        decodes the result, because a snapshot may become the only copy.
+        """
+        data = self.lossless.encode(value)
+        if data is None:
+            return None
+        if not self._kind.hooks:  # otherwise the encoder has decoded it
+            self._strict(data)
+        return strip(data, self._kind.hidden)
 
     def reject_hidden_values(self, data: bytes) -> None:
         """Raises `ValueError` if the data has a value that this class version lacks, and its older code cannot read."""
@@ -115,7 +129,7 @@ class Codec:
 
     def encode_zones(self, value: Any) -> bytes | None:
         """Like `encode`, but also preserves time zones, which only `restore` can decode. None if there are none."""
-        if not (self._kind.times and has_zones(value)):
+        if not self._kind.times or self.lossless.accepts(value) or not has_zones(value):
             return None
         return strip(encode(ordered(value, digits=True, offsets=True, times=with_zone)), self._kind.hidden)
 
@@ -152,7 +166,12 @@ class _OlderCodec(Codec):
         self._newest = newest = Codec(kind._replace(hidden=()))
         self._defaults = defaults = [one.default for one in kind.hidden]
         self.read = lambda data: newest.read(fill(data, defaults))
-        self.read_result = lambda data: newest.read_result(fill(data, defaults))
+        self.read_result = self._read_result
+
+    def _read_result(self, data: Any) -> Any:
+        if not self.is_complete(data):
+            data = fill(data, self._defaults)
+        return self._newest.read_result(data)
 
     def restore(self, data: Any) -> Any:
         return self._newest.restore(fill(data, self._defaults))
@@ -177,64 +196,6 @@ def has_offsets(value: Any) -> bool:
 
 def has_large_ints(value: Any) -> bool:
     return any(kind is int and not -(1 << 63) <= min(found) <= max(found) < 1 << 64 for kind, found in contents(value))
-
-
-def answering(kind: Kind) -> Callable[..., bytes]:
-    """Returns a function that encodes the results of a method of `state`. It returns the same bytes on every
-    node, or raises on every node."""
-    exact, flat, codec = kind.exact, kind.flat, Codec(kind)
-    #: Caches the encoding of empty containers, by type.
-    empty: dict[type, bytes] = {}
-
-    def answer(value: Any, state: Any = None) -> bytes:
-        if type(value) in exact:
-            try:
-                return _encode(value)
-            except OverflowError:
-                return codec.round_trip_in_format_1(value)[0]
-        if type(value) in flat:
-            try:
-                data, back = codec.round_trip_in_format_1(value)
-                if isinstance(value, tuple) or getattr(value, "__dict__", None) == getattr(back, "__dict__", None):
-                    return data
-            except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
-                pass  # the slow path says what is wrong, with the same text in every release
-        if type(value) in _CACHED_EMPTY_TYPES and not value:
-            if type(value) not in empty:
-                empty[type(value)] = in_format_1(value)
-            return empty[type(value)]
-        if type(value) is bool and int in exact:
-            return _encode(int(value))  # a bool is an int, both in Python and for type checkers
-        if isinstance(value, TableBacked) and isinstance(value, Mapping):
-            value = dict(value.items())
-        if state is None or is_exact(state):
-            return checked(value, state is None or state.__dict__[RESERVED_ATTRIBUTE]._strict)
-        return in_format_1(value)
-
-    def checked(value: Any, strict: bool) -> bytes:
-        data, back = codec.round_trip(value, keep_ints=False, encoder=_encode_query_result if RUNNING.asks else _encode)
-        if not identical(value, back):
-            reject_sets(value)
-            if lost := loss(value, back):
-                if strict:
-                    raise TypeError(f"it contains {lost}")
-                return in_format_1(value)
-            data = _encode(ordered(back, digits=True, offsets=True)) if kind.dataclasses else codec.encode(back)
-        return _encode(ordered(back, digits=True, offsets=True)) if kind.sets else data
-
-    def in_format_1(value: Any) -> bytes:
-        reject_sets(value)
-        data, back = codec.round_trip_in_format_1(value)
-        if kind.sets:
-            return _encode(ordered(back, digits=True))
-        # An int in a float field has become a float on nodes that have restored a snapshot since it was stored.
-        return codec.round_trip_in_format_1(back)[0] if kind.floats else data
-
-    def reject_sets(value: Any) -> None:
-        if not kind.sets and not types_in(value).isdisjoint(SETS):
-            raise TypeError("the order of a set differs between nodes; use sorted(…)")
-
-    return answer
 
 
 def is_exact(state: Any) -> bool:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
-from functools import partial
-from typing import Any, Final
+from functools import cached_property, partial
+from typing import Any, Final, Union
 
 import msgspec
 from msgspec import msgpack
@@ -14,8 +14,10 @@ from ..._util.canonical import ordered
 from ..._util.numpy_numbers import encode_numpy
 from ..codec.annotations import Kind
 from ..codec.compare import identical, loss
+from ..codec.complete import CompletenessCheck
 from ..codec.json_type import check_argument_depth
-from ..codec.validation import check_shape
+from ..codec.lossless import LosslessEncoder
+from ..codec.validation import check_shape, compare_shapes, keeps_shape
 from ..codec.values import has_offsets, is_exact
 
 #: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
@@ -25,6 +27,7 @@ MAX_COMMAND_ITEMS: Final = 250_000
 _encode: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
 _values_of: Final = msgspec.structs.astuple
 _Parameter: Final = inspect.Parameter
+_HOOK_ADVICE: Final = "; __post_init__ runs again on each node and must leave the fields unchanged"
 
 
 class ArgumentCodec:
@@ -32,82 +35,114 @@ class ArgumentCodec:
 
     def __init__(self, signature: inspect.Signature, kinds: Mapping[str, Kind]) -> None:
         _, *parameters = signature.parameters.values()
-        self._signature, self._kinds = signature, kinds
-        #: Whether every parameter is positional-or-keyword. With keyword-only parameters among the others, msgspec's
-        #: constructor would accept arguments that Python rejects.
-        self._plain = all(one.kind is _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
+        self._signature = signature
+        self._kinds = kinds
         self.keyword_only = tuple(one.name for one in parameters if one.kind is _Parameter.KEYWORD_ONLY)
-        self._arguments = msgspec.defstruct(
-            "Arguments", [(name, kind.annotation) for name, kind in kinds.items()], forbid_unknown_fields=True
-        )
-        if self._plain:
-            self._call = msgspec.defstruct(
-                "Call", [_with_default(one, kinds[one.name].annotation) for one in parameters]
-            )
-        self._decode: Callable[[Any], Any] = msgpack.Decoder(self._arguments).decode
+
+        self._all_scalars = all(kind.scalar for kind in kinds.values())
+        self._has_dataclasses = any(kind.dataclasses for kind in kinds.values())
+        self._has_dates = any(kind.dates for kind in kinds.values())
+        self._has_unassigned = any(kind.unassigned for kind in kinds.values())
+        #: Whether the codec may accept arguments that Python would encode differently.
+        self.is_ambiguous = self._has_dates or any(kind.records for kind in kinds.values())
+
+        declared = [(name, kind.annotation) for name, kind in kinds.items()]
+        received = msgspec.defstruct("Arguments", declared, forbid_unknown_fields=True)
+        self._decode: Callable[[Any], Any] = msgpack.Decoder(received).decode
         if any(kind.json for kind in kinds.values()):
             self._decode = partial(_decode_with_json, self._decode)
-        #: Whether the codec may accept arguments that are encoded differently than Python would encode them.
-        self.is_ambiguous = any(kind.records or kind.dates for kind in kinds.values())
-        #: Whether the decoded arguments may differ even if they are encoded as Python would encode them.
-        self._closely = any(kind.dataclasses or kind.dates for kind in kinds.values())
-        #: The positions of the arguments that decoding could change. All others are plain scalars.
-        self._compared = [number for number, kind in enumerate(kinds.values()) if not kind.scalar]
-        self._dates = any(kind.dates for kind in kinds.values())
-        self._unassigned = any(kind.unassigned for kind in kinds.values())
+
+        #: Whether msgspec's constructor would accept arguments that Python rejects.
+        self._needs_binding = any(one.kind is not _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
+        sent = [(name, _sent_type(kind)) for name, kind in kinds.items()]
+        if not self._needs_binding:
+            sent = [_with_default(one, annotation) for one, (_, annotation) in zip(parameters, sent)]
+        self._call = msgspec.defstruct("Call", sent)
+
+        self._lossless = LosslessEncoder(self._call, any(kind.hooks for kind in kinds.values()))
+        self._is_complete = CompletenessCheck(self._call).is_complete
+
+    # ---- on the caller -----------------------------------------------------------------------------------------------
 
     def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         """Encodes the arguments of a call. Raises if they do not match the parameters."""
-        if self._plain:
-            call = self._call(*arguments, **named)
-        else:
+        if self._needs_binding:
             bound = self._signature.bind(None, *arguments, **named)
             bound.apply_defaults()
-            call = self._arguments(*list(bound.arguments.values())[1:])
-        if self._compared:
-            return self._write_compared(call)
+            call = self._call(*list(bound.arguments.values())[1:])
+        else:
+            call = self._call(*arguments, **named)
+
+        if not self._all_scalars:
+            return self._lossless.encode(call) or self._convert(call)
         data = _encode(call)
         self._decode(data)
         return data
 
-    def _write_compared(self, call: Any) -> bytes:
-        """Encodes the arguments, and raises if one of them would lose data on its way to the nodes."""
-        # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require every field.
-        data = _encode(ordered(call, offsets=True)) if self._unassigned else self._encode(call)
+    def _convert(self, call: Any) -> bytes:
+        """Converts the arguments to their declared types. Raises if one of them would lose data."""
+        # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require them.
+        data = _encode(ordered(call, offsets=True)) if self._has_unassigned else self._encode(call)
         read = self._decode(data)
-        sent, received = _values_of(call), _values_of(read)
-        for number in self._compared:
-            if not identical(sent[number], received[number]):
-                break
-        else:
+
+        compared = list(zip(self._kinds.values(), _values_of(call), _values_of(read)))
+        if all(kind.scalar or identical(value, decoded) for kind, value, decoded in compared):
             return data
-        for (name, kind), value, decoded in zip(self._kinds.items(), sent, received):
+
+        for name, (kind, value, decoded) in zip(self._kinds, compared):
             if lost := loss(value, decoded):
-                hint = (
-                    "; __post_init__ runs again on each node and must leave the fields unchanged" if kind.hooks else ""
-                )
-                raise TypeError(f"{name} contains {lost}{hint}")
+                raise TypeError(f"{name} contains {lost}{_HOOK_ADVICE if kind.hooks else ''}")
         return _encode(ordered(read, offsets=True)) if self.is_ambiguous else data
 
     def _encode(self, call: Any) -> bytes:
-        return _encode(ordered(call, offsets=True) if self._dates and has_offsets(call) else call)
+        return _encode(ordered(call, offsets=True) if self._has_dates and has_offsets(call) else call)
+
+    # ---- on the nodes ------------------------------------------------------------------------------------------------
 
     def peek(self, data: msgspec.Raw) -> tuple[Any, ...]:
         """Decodes the arguments without the checks of `read`, for an estimate."""
         return _values_of(self._decode(data))
 
     def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
-        """Decodes the arguments for a method of `state`. The types are checked again, because the caller is not
-        trusted.
-        """
+        """Decodes the arguments for a method of `state`, and checks them, because the caller is not trusted."""
         read = self._decode(data)
-        if self.is_ambiguous:
-            again = self._encode(read) if self._dates and is_exact(state) else _encode(read)
-            if self._closely or bytes(data) != again:
+        if not self.is_ambiguous:
+            return _values_of(read)
+        if not is_exact(state):
+            return _values_of(self._checked_in_format_1(data, read))
+
+        values = _values_of(read)
+        if self._keeps_shape and self._is_complete(data):
+            return values
+        if self._lossless.accepts(self._call(*values)):
+            compare_shapes(data, _encode(read))
+        else:
+            again = self._encode(read)
+            if self._may_differ(data, again):
                 check_shape(data, read, again)
-                if not is_exact(state):
-                    read = self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
-        return _values_of(read)
+        return values
+
+    @cached_property
+    def _keeps_shape(self) -> bool:
+        return keeps_shape(self._call)
+
+    def _may_differ(self, data: bytes | memoryview | msgspec.Raw, again: bytes) -> bool:
+        """A dataclass that lacks a field has the same encoding as it was sent with."""
+        return self._has_dataclasses or self._has_dates or bytes(data) != again
+
+    def _checked_in_format_1(self, data: bytes | memoryview | msgspec.Raw, read: Any) -> Any:
+        again = _encode(read)
+        if not self._may_differ(data, again):
+            return read
+        check_shape(data, read, again)
+        return self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
+
+
+def _sent_type(kind: Kind) -> Any:
+    """An int for a `float` parameter is sent as it is, and the nodes convert it."""
+    if float not in kind.exact:
+        return kind.annotation
+    return Union[tuple(kind.exact | {int})]  # noqa: UP007  (the members are only known at run time)
 
 
 def _decode_with_json(decode: Callable[[Any], Any], data: Any) -> Any:

@@ -17,7 +17,8 @@ from ..._errors import InvalidArgument, Refused
 from ..codec.added_values import AddedValue, find_value
 from ..codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
 from ..codec.annotations import Kind, analyze_type, kind_at
-from ..codec.values import Codec, answering
+from ..codec.result_encoder import ResultEncoder
+from ..codec.values import Codec
 from ..context import RUNNING
 from .arguments import ArgumentCodec
 from .query_check import QueryCheck
@@ -48,6 +49,8 @@ class Signature:
     result_kind: Kind
     #: Decodes a result.
     result: Callable[[Any], Any]
+    #: Tests whether an encoded result certainly has all the declared fields, and no others.
+    is_complete_result: Callable[[Any], bool]
     #: The arguments, and the record fields within them, that are marked with `Since`, oldest first.
     additions: tuple[Addition, ...]
     #: The enum members and `Literal` values in the arguments that are marked, newest first.
@@ -94,6 +97,7 @@ class Signature:
         values = [
             one._replace(path=(("key", name), *one.path)) for name, kind in kinds.items() for one in kind.added_values
         ]
+        result_codec = Codec(result)
         return cls(
             where=where,
             class_name=class_name,
@@ -102,12 +106,13 @@ class Signature:
             parameters=MappingProxyType({one.name: one for one in parameters}),
             kinds=MappingProxyType(kinds),
             result_kind=result,
-            result=Codec(result).read_result,
+            result=result_codec.read_result,
+            is_complete_result=result_codec.is_complete,
             additions=tuple(sorted(additions, key=lambda one: one.version)),
             added_values=tuple(sorted(values, key=lambda one: -one.version)),
             marks=frozenset([*result.marks, *(one.version for one in additions), *(one.version for one in values)]),
             _arguments=ArgumentCodec(signature, kinds),
-            _answer=answering(result),
+            _answer=ResultEncoder(result).encode,
             _may_return_none=type(None) in result.exact,
             _query_check=QueryCheck(where),
         )
@@ -169,7 +174,7 @@ class Signature:
 
     def _in_version(self, data: bytes, version: int) -> bytes | Addition | AddedValue:
         """Returns the arguments as a version encodes them, or else a later addition that they use."""
-        if not self.marks:
+        if version >= max(self.marks, default=0):
             return data
         try:
             data = strip(data, [one for one in self.additions if one.version > version], only_defaults=True)

@@ -23,6 +23,7 @@ from msgspec import Struct, msgpack, structs
 
 from ..codec.additions import Addition, Path
 from ..codec.compare import field_names, identical
+from ..codec.records import FieldWrapper
 from ..context import RUNNING
 from ..definition.interface import Interface
 from ..snapshot.columns import is_frozen
@@ -78,12 +79,11 @@ def _guard(cls: type[Any], name: str, version: int, default: Callable[[], Any]) 
         setattr(cls, name, _Guard(name, version, default, inspect.getattr_static(cls, name, _MISSING)))
 
 
-class _Guard:
+class _Guard(FieldWrapper):
     def __init__(self, name: str, version: int, default: Callable[[], Any], replaced: Any) -> None:
         self._name, self._version, self._default = name, version, default
-        #: The class attribute that this descriptor replaces: a default, a slot, the getter of a NamedTuple, or nothing.
-        self._replaced: Any = replaced._replaced if isinstance(replaced, _Guard) else replaced
-        self._is_slot = inspect.isdatadescriptor(self._replaced)
+        self.replaced = replaced.replaced if isinstance(replaced, _Guard) else replaced
+        self._is_slot = inspect.isdatadescriptor(self.replaced)
 
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
         if instance is not None:
@@ -94,12 +94,12 @@ class _Guard:
                     drafts[key] = instance, self._default()
                 return drafts[key][1]
             if self._is_slot:
-                return self._replaced.__get__(instance)
+                return self.replaced.__get__(instance)
             if self._name in instance.__dict__:
                 return instance.__dict__[self._name]
-        if self._replaced is _MISSING:
+        if self.replaced is _MISSING:
             raise AttributeError(self._name)
-        return self._replaced
+        return self.replaced
 
     def __set__(self, instance: Any, value: Any) -> None:
         drafts = RUNNING.drafts
@@ -107,7 +107,7 @@ class _Guard:
             drafts[id(instance), self._name] = instance, value
             value = self._default()
         if self._is_slot:
-            self._replaced.__set__(instance, value)
+            self.replaced.__set__(instance, value)
         else:
             instance.__dict__[self._name] = value
 
@@ -116,7 +116,7 @@ class _Guard:
         if drafts is not None and drafts.version < self._version:
             drafts.pop((id(instance), self._name), None)
         elif self._is_slot:
-            self._replaced.__delete__(instance)
+            self.replaced.__delete__(instance)
         elif instance.__dict__.pop(self._name, _MISSING) is _MISSING:
             raise AttributeError(self._name)
 

@@ -48,17 +48,15 @@ class ReadBack:
     def encode(self, field: Field, codec: Codec, value: Any, check: bool) -> bytes:
         """Encodes a field or a piece of one, and verifies it if `check` is set. Raises a `TypeError` that names the field."""
         try:
-            # In the other modes, older releases must be able to read the result.
-            zoned = codec.encode_zones(value) if self._mode == "strict" and self.keeps_zones else None
             if not check:
-                return zoned or codec.encode(value)
-            data, restored = codec.round_trip(value, keep_ints=True)
-            if not self._allows_later_values:
-                codec.reject_hidden_values(data)
-            if zoned is not None:
-                data, restored = zoned, codec.restore(zoned)
-            elif self._mode == "initial":
-                restored = codec.read(data)
+                return self._encode_zones(codec, value) or codec.encode(value)
+
+            data = codec.encode_lossless(value)
+            if data is not None:
+                self._check_version(codec, data)
+                return data
+
+            data, restored = self._round_trip(codec, value)
             changed = difference(value, restored)
             if not changed:
                 return data
@@ -69,6 +67,26 @@ class ReadBack:
             raise self._invalid(field, error) from None
         self._report(field, changed, fails)
         return data
+
+    def _encode_zones(self, codec: Codec, value: Any) -> bytes | None:
+        """Only the strict mode keeps time zones. In the others, older releases must be able to read the result."""
+        return codec.encode_zones(value) if self._mode == "strict" and self.keeps_zones else None
+
+    def _check_version(self, codec: Codec, data: bytes) -> None:
+        if not self._allows_later_values:
+            codec.reject_hidden_values(data)
+
+    def _round_trip(self, codec: Codec, value: Any) -> tuple[bytes, Any]:
+        """Returns the encoded value, and what a restore makes of it."""
+        zoned = self._encode_zones(codec, value)
+        data, restored = codec.round_trip(value, keep_ints=True)
+        self._check_version(codec, data)
+
+        if zoned is not None:
+            return zoned, codec.restore(zoned)
+        if self._mode == "initial":
+            return data, codec.read(data)
+        return data, restored
 
     def construct(self, field: Field, record: Any, fields: dict[str, Any]) -> Any:
         """Builds a record from copies of its fields as a restore does, and verifies what `__post_init__` derives."""

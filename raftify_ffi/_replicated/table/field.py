@@ -13,8 +13,9 @@ from ..._capacity.ledger import Account
 from ..codec.added_values import find_value
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import analyze_type, kind_at
+from ..codec.result_encoder import ResultEncoder
 from ..codec.table_types import TableBacked
-from ..codec.values import Codec, answering
+from ..codec.values import Codec
 from ..context import RUNNING
 from .byte_table import ByteTable
 from .keys import key_codec
@@ -45,7 +46,7 @@ class TableType:
             raise TypeError(f"{where}: {error}") from None
         #: The dict with the same contents.
         self.as_dict: Any = dict[arguments]  # type: ignore[valid-type,misc]
-        self._encode = answering(self._value)
+        self._encode = ResultEncoder(self._value).encode
         #: Values that were stored in an older class version lack the fields that were added since.
         self.decode = Codec(kind_at(self._value, 0)).read_result
         self._decode = self.decode

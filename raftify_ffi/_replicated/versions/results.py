@@ -80,7 +80,10 @@ def check_no_defaults(signature: Signature, answer: bytes, *, is_outdated: bool)
     caller is known to be outdated, a field that is merely absent may be one that the node does not have yet.
     """
     records = _records_with_defaults(signature)
-    plain = msgpack.decode(answer) if records else None
+    if not records or signature.is_complete_result(answer):
+        return
+
+    plain = msgpack.decode(answer)
     for record in records:
         for found, _ in selected(plain, record.path):
             is_incomplete = isinstance(found, dict) and not record.expected <= found.keys()

@@ -17,7 +17,8 @@ import pytest
 
 from raftify_ffi import InvalidArgument, InvalidConfig, Raft, Refused, Replicated, Timed, command, query
 from raftify_ffi._replicated.codec.annotations import analyze_type
-from raftify_ffi._replicated.codec.values import Codec, answering
+from raftify_ffi._replicated.codec.result_encoder import ResultEncoder
+from raftify_ffi._replicated.codec.values import Codec
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
 from raftify_ffi._replicated.random import EntryRandom
@@ -275,12 +276,12 @@ def test_a_result_is_the_same_bytes_whatever_the_order_of_its_sets() -> None:
         (dict[int, list[int]], {-(2**70): [5, 10**20]}, {"-1180591620717411303424": [5, "100000000000000000000"]}),
         (set[int], {10**20, 5}, [5, "100000000000000000000"]),
     ):
-        data = answering(analyze_type(annotation))(value)
+        data = ResultEncoder(analyze_type(annotation)).encode(value)
         assert data == msgspec.msgpack.encode(encoded), annotation
         assert Codec(analyze_type(annotation)).read(data) == value
     for annotation, value in ((list[str], {"a"}), (dict[str, list[str]], {"a": {"b"}}), (list[list[int]], [[1], {2}])):
         with pytest.raises(TypeError, match="order of a set differs between nodes"):
-            answering(analyze_type(annotation))(value)
+            ResultEncoder(analyze_type(annotation)).encode(value)
 
 
 def test_one_name_is_the_librarys_and_all_others_are_free() -> None:

@@ -1,0 +1,54 @@
+"""Recognizes the record classes whose instances are nothing but their fields."""
+
+from __future__ import annotations
+
+import inspect
+import types
+import typing
+from typing import Any
+
+import msgspec
+
+from .compare import extra_slots, field_names
+
+
+class FieldWrapper:
+    """A descriptor that the library puts around a field. Outside of commands, it changes nothing."""
+
+    #: The class attribute that it replaces: a default, a slot, the getter of a NamedTuple, or nothing.
+    replaced: Any
+
+
+def class_of(info: Any) -> Any:
+    """Returns the class of a record's `type_info`, without its type arguments."""
+    return typing.get_origin(info.cls) or info.cls
+
+
+def is_plain_record(cls: Any) -> bool:
+    """Whether a dataclass, Struct or NamedTuple keeps all its fields in one place, and accessing
+    them runs no code of the application. That place is its `__dict__` if it has one.
+    """
+    has_dict = bool(cls.__dictoffset__)
+    if extra_slots(cls):
+        return False
+
+    names = field_names(cls)
+    if names is None:
+        methods = ("__iter__", "__len__", "__getitem__")
+        return not has_dict and all(getattr(cls, one) is getattr(tuple, one) for one in methods)
+
+    is_struct = issubclass(cls, msgspec.Struct)
+    if not is_struct and cls.__new__ is not object.__new__:
+        return False  # it may derive from a built-in type, which msgspec would encode instead
+    if hasattr(cls, "__getattr__") or cls.__getattribute__ is not object.__getattribute__:
+        return False
+
+    attributes = [_class_attribute(cls, name) for name in names]
+    if has_dict:
+        return not is_struct and not any(map(inspect.isdatadescriptor, attributes))
+    return all(isinstance(one, types.MemberDescriptorType) for one in attributes)
+
+
+def _class_attribute(cls: Any, name: str) -> Any:
+    attribute = inspect.getattr_static(cls, name, None)
+    return attribute.replaced if isinstance(attribute, FieldWrapper) else attribute
