@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import accumulate, chain, compress, islice, repeat
-from operator import attrgetter, is_, itemgetter
+from operator import attrgetter, getitem, is_, itemgetter, ne
 from typing import Any, Final
 from uuid import UUID
 
@@ -130,6 +130,8 @@ class Columns:
 
         def build() -> Sequence[Any]:
             spans = map(slice, accumulate(lengths, initial=0), accumulate(lengths))
+            if kind is list:
+                return tuple(map(getitem, repeat(list(items())), spans))
             contents = map(tuple(items()).__getitem__, spans)
             return tuple(map(tuple.__new__, repeat(kind), contents) if issubclass(kind, tuple) else map(kind, contents))
 
@@ -158,8 +160,10 @@ class Columns:
         if issubclass(kind, msgspec.Struct):
             return tuple(kind(**dict(zip(names, row))) for row in zip(*fields))
         records = tuple(map(object.__new__, repeat(kind, len(fields[0]))))
+        # Where the two do the same, `setattr` is several times faster.
+        assign = setattr if kind.__setattr__ is object.__setattr__ else object.__setattr__
         for name, column in zip(names, fields):
-            deque(map(object.__setattr__, records, repeat(name), column), maxlen=0)
+            deque(map(assign, records, repeat(name), column), maxlen=0)
         return records
 
 
@@ -179,8 +183,11 @@ def _with_dict(kind: Any, records: Sequence[Any], fields: int) -> Iterator[Any]:
     if not kind.__dictoffset__ or not all(field.init for field in kind.__dataclass_fields__.values()):
         return iter(records)
     # Such a record refers to its fields and its class. Any other refers to more, or to its `__dict__` and its class.
+    if fields > 1:
+        counts = map(len, map(gc.get_referents, records))
+        return compress(records, map(ne, counts, repeat(fields + 1)))
     return (
         record
         for record, referents in zip(records, map(gc.get_referents, records))
-        if len(referents) != fields + 1 or (fields == 1 and dict in map(type, referents))
+        if len(referents) != 2 or dict in map(type, referents)
     )

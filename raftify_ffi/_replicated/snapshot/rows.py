@@ -43,6 +43,8 @@ _HEAD_START_S: Final = 0.01
 
 #: The last value of each state.
 _END_MARKER: Final = row(msgpack.encode(None))
+#: Returns the name of a field, and a piece of its value.
+_read_row: Final = msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 
 
 def head(interface: Interface, index: int, now: float, versions: Versions) -> bytes:
@@ -205,7 +207,7 @@ class Reading:
         if contents == _END_MARKER[5:]:
             self._ended = True
             return
-        name, raw = msgpack.decode(contents, type=tuple[str, msgspec.Raw])
+        name, raw = _read_row(contents)
         field = self.interface.fields.get(name)
         if field is None:
             raise ValueError(f"the state contains the field {name}, which its header does not list")

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
-from itertools import islice
-from operator import is_
+from itertools import islice, repeat
+from operator import attrgetter, is_
 from typing import Any, Final
 from uuid import UUID
 
@@ -26,6 +26,7 @@ from .columns import Build, Columns, TooLarge, Unchanged, is_frozen
 
 #: Equal values of these types are indistinguishable, apart from the sign of a float zero.
 _SHARED_TYPES: Final = frozenset((str, bytes, int, float, date, timedelta, UUID))
+_encode: Final = msgpack.Encoder().encode
 _NEGATIVE_ZERO: Final = msgpack.encode(-0.0)
 _SAMPLE_INTERVAL: Final = 64
 #: A column enters the table when this fraction of another column's values appear to come from it.
@@ -57,8 +58,9 @@ class _Table:
         return shared
 
     def _add(self, new: Sequence[Any], path: str) -> None:
-        for source, hits in Counter(filter(None, map(self._samples.get, new))).items():
-            if hits >= max(2, _MIN_OVERLAP * len(new) / _SAMPLE_INTERVAL):
+        sources = list(filter(None, map(self._samples.get, new)))
+        for source in dict.fromkeys(sources):
+            if sources.count(source) >= max(2, _MIN_OVERLAP * len(new) / _SAMPLE_INTERVAL):
                 self._indexed.add(source)
                 for values in self._unindexed.pop(source, ()):
                     self._known.update(zip(values, values))
@@ -90,8 +92,7 @@ class _SharingColumns(Columns):
 
     def _scalars(self, kind: type, values: Sequence[Any], path: str) -> Build:
         if kind is Decimal or kind is datetime:
-            # Equal values of these types can differ in precision or time zone.
-            shared: Sequence[Any] = tuple(map(self._in_row[kind].setdefault, map(repr, values), values))
+            shared: Sequence[Any] = tuple(map(self._in_row[kind].setdefault, _exact_keys(kind, values), values))
         elif kind not in _SHARED_TYPES or (kind is float and _NEGATIVE_ZERO in msgpack.encode(values)):
             shared = values
         else:
@@ -126,6 +127,17 @@ class _SharingColumns(Columns):
             return records
         first: dict[tuple[int, ...], Any] = {}
         return tuple(map(first.setdefault, zip(*(map(id, column) for column in fields)), records))
+
+
+def _exact_keys(kind: type, values: Sequence[Any]) -> Iterable[Any]:
+    """Returns keys that tell equal decimals or datetimes apart if they differ in precision or time zone."""
+    if kind is Decimal:
+        return map(str, values)
+    zone = values[0].tzinfo
+    has_one_zone = all(map(is_, map(attrgetter("tzinfo"), values), repeat(zone)))
+    if has_one_zone and (zone is None or zone is timezone.utc) and not any(map(attrgetter("fold"), values)):
+        return map(_encode, values)  # `repr` takes ten times as long
+    return map(repr, values)
 
 
 def _has_unique(columns: Iterable[Iterable[Any]]) -> bool:
