@@ -85,15 +85,24 @@ class Codec:
 
     def _as_stored(self, data: Any, decoded: Any, keep_ints: bool) -> Any:
         """Returns `decoded`, or decodes `data` again if the ordinary decoder has changed a value."""
-        if not self._kind.hooks:
-            may_have_converted_ints = keep_ints and self._kind.nans and not self.is_complete(data)
-            if not may_have_converted_ints:
-                return decoded
+        kind = self._kind
+        if not (kind.hooks or (keep_ints and kind.nans)):
+            return decoded
 
-        with suppress(TypeError):  # `__post_init__` may have stored something that cannot be encoded
-            if self.encode(decoded) == bytes(data):
+        # `__post_init__` may have stored something that cannot be encoded.
+        with suppress(TypeError):
+            is_unchanged = self.encode(decoded) == bytes(data) if kind.hooks else self._has_kept_ints(data, decoded)
+            if is_unchanged:
                 return decoded
         return self._stored_decoder(keep_ints).decode(data)
+
+    def _has_kept_ints(self, data: Any, decoded: Any) -> bool:
+        """Whether decoding has certainly converted no int to a `float` or `Decimal`."""
+        with suppress(OverflowError):
+            if not self._kind.unassigned and _encode(decoded) == bytes(data):
+                return True
+        # Sets, UTC offsets and large ints also change that encoding.
+        return self.is_complete(data) or self.encode(decoded) == bytes(data)
 
     def _stored_decoder(self, keep_ints: bool) -> StoredDecoder:
         if keep_ints not in self._stored:
