@@ -20,7 +20,7 @@ CLASS_FORMAT: Final = 2
 #: The newest format that changed `SqliteStore`.
 SQL_FORMAT: Final = 3
 #: The newest format that this release supports.
-NEWEST_FORMAT: Final = 6
+NEWEST_FORMAT: Final = 7
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
@@ -51,6 +51,9 @@ CLASS_DEFAULT_FORMAT: Final = 5
 #: A `before=` version gets the old fields whose types are equal or wider, and a failed `upgrade` changes nothing. Only
 #: classes with such a migration request this.
 CARRY_OVER_FORMAT: Final = 6
+#: A table accepts a row in which a command has set a field that is not active yet, and discards that value. Only classes
+#: whose rows contain dataclasses request this. They do so before they add a field, so that it is active by then.
+INACTIVE_ROW_FIELD_FORMAT: Final = 7
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

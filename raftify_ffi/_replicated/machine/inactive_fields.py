@@ -35,9 +35,10 @@ _MISSING: Final[Any] = object()
 class Drafts(dict[tuple[int, str], tuple[object, Any]]):
     """The inactive fields that one command has used: each object and value, by the object's id and the field's name."""
 
-    def __init__(self, version: int) -> None:
-        #: The active version.
+    def __init__(self, version: int, format: int) -> None:
+        #: The active class version and library format.
         self.version = version
+        self.format = format
 
 
 def inactive_fields(interface: Interface) -> list[tuple[type[Any], str, int, Callable[[], Any]]]:

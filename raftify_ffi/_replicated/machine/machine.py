@@ -271,7 +271,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
             if is_shared:
                 RUNNING.moment = moment
                 if has_inactive:
-                    RUNNING.drafts = Drafts(moment.version)
+                    RUNNING.drafts = Drafts(moment.version, moment._format)
             try:
                 answer = signature.run(state, arguments)
             except BaseException as error:

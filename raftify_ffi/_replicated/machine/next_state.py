@@ -50,7 +50,7 @@ async def activate(
     for _ in reset_added_fields(old, old_state):
         await pacer.rest()
     moment._entry, RUNNING.moment = b"", moment
-    RUNNING.drafts = Drafts(new.version) if guard_fields(new) else None
+    RUNNING.drafts = Drafts(new.version, moment._format) if guard_fields(new) else None
     try:
         if new.cls is type(old_state):
             new.layout.create_parts(new.version, state := old_state)

@@ -17,6 +17,7 @@ from ..codec.result_encoder import ResultEncoder
 from ..codec.table_types import TableBacked
 from ..codec.values import Codec
 from ..context import RUNNING
+from ..formats import INACTIVE_ROW_FIELD_FORMAT
 from .byte_table import ByteTable
 from .keys import key_codec
 from .table_dict import TableDict
@@ -46,6 +47,7 @@ class TableType:
             raise TypeError(f"{where}: {error}") from None
         #: The dict with the same contents.
         self.as_dict: Any = dict[arguments]  # type: ignore[valid-type,misc]
+        self.has_dataclasses = self._value.dataclasses
         self._encode = ResultEncoder(self._value).encode
         #: Values that were stored in an older class version lack the fields that were added since.
         self.decode = Codec(kind_at(self._value, 0)).read_result
@@ -70,17 +72,27 @@ class TableType:
 
     def encode(self, value: Any) -> bytes:
         """Returns the same bytes on every node, or raises `TypeError` on every node."""
+        drafts = RUNNING.drafts
         try:
-            data = self._encode(value)
-            if self._value.added_values and RUNNING.drafts is not None:
-                hidden = [one for one in self._value.added_values if one.version > RUNNING.drafts.version]
-                if found := find_value(data, hidden):
-                    raise ValueError(f"{found[0].name} cannot be stored until version {found[0].version} is active")
+            data = self._encode(value) if drafts is None else self._encode_in_older_version(value, drafts)
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             raise TypeError(f"a value of {self.where} must be a valid {self._value.text}: {error}") from None
-        if self._value.additions and (drafts := RUNNING.drafts) is not None:
-            return strip(data, [one for one in self._value.additions if one.version > drafts.version])
         return bytes(memoryview(data))  # the encoder leaves up to half as much spare capacity in its result
+
+    def _encode_in_older_version(self, value: Any, drafts: Any) -> bytes:
+        """Encodes a row as the code of the active version would (`machine/inactive_fields.py`)."""
+        if drafts.format >= INACTIVE_ROW_FIELD_FORMAT:
+            RUNNING.drafts = None  # the encoder would report a draft as lost
+        try:
+            data = self._encode(value)
+        finally:
+            RUNNING.drafts = drafts
+
+        later_values = [one for one in self._value.added_values if one.version > drafts.version]
+        if found := find_value(data, later_values):
+            later, _ = found
+            raise ValueError(f"{later.name} cannot be stored until version {later.version} is active")
+        return strip(data, [one for one in self._value.additions if one.version > drafts.version])
 
     def reads_values_of(self, other: TableType) -> bool:
         """Returns whether a table of the other type can be copied without converting its entries."""

@@ -16,6 +16,7 @@ _INVERT: Final = bytes(range(255, -1, -1))
 _END: Final = b"\0\1"
 _ZERO: Final = b"\0\2"
 _MAX_INT_BYTES: Final = 127
+_INT_HEADERS: Final = [bytes((0x80 + length,)) for length in range(_MAX_INT_BYTES + 1)]
 
 
 def encode_text(text: str) -> bytes:
@@ -54,7 +55,7 @@ def _encode_int(number: int) -> bytes:
     length = (number.bit_length() + 7) // 8
     if length > _MAX_INT_BYTES:
         raise ValueError(f"an int key is limited to {8 * _MAX_INT_BYTES} bits; use its bytes as the key")
-    data = bytes((0x80 + length,)) + abs(number).to_bytes(length, "big")
+    data = _INT_HEADERS[length] + abs(number).to_bytes(length, "big")
     return data if number >= 0 else data.translate(_INVERT)
 
 

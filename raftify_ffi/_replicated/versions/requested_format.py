@@ -9,7 +9,15 @@ from typing import Any
 from ..definition.interface import Interface
 from ..definition.layout import Layout
 from ..definition.replicated import layout_of, versions_of
-from ..formats import CARRY_OVER_FORMAT, CLASS_DEFAULT_FORMAT, CLASS_FORMAT, EXTRA_TYPES_UPGRADE_FORMAT, NO_FORMAT
+from ..formats import (
+    CARRY_OVER_FORMAT,
+    CLASS_DEFAULT_FORMAT,
+    CLASS_FORMAT,
+    EXTRA_TYPES_UPGRADE_FORMAT,
+    INACTIVE_ROW_FIELD_FORMAT,
+    NO_FORMAT,
+)
+from ..table.typed import Table
 from .class_checks import warnings_of
 from .preflight import may_use_carry_over, needs_carry_over, obstacles
 
@@ -54,6 +62,8 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
     yield from (added.format for added in layout.added.values())
     for formats in (*layout.removed.values(), *layout.formats.values()):
         yield from (formats.start, formats.stop)
+    if any(issubclass(table.cls, Table) and table.has_dataclasses for table in layout.tables.values()):
+        yield INACTIVE_ROW_FIELD_FORMAT
     for part in layout.parts.values():
         if part.key is not None and part.layout.class_defaults(part.cls):
             yield CLASS_DEFAULT_FORMAT

@@ -12,7 +12,7 @@ from raftify_ffi import RaftError, Refused
 from raftify_ffi._calls.query_calls import question_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
-from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT
+from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT, INACTIVE_ROW_FIELD_FORMAT
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.versions.requested_format import activation_formats, activation_obstacles, requested_format
 from raftify_ffi._replicated.versions.results import result_reader
@@ -294,7 +294,8 @@ async def test_a_migration_carries_over_equal_and_wider_types(
     load: Load, old: str, new: str, value: str, expected: str, upgrade: str
 ) -> None:
     module = load(MIGRATION, migration(old, new, value, upgrade))
-    assert requested_format(module.Shop) == CARRY_OVER_FORMAT
+    has_rows = "Table[int, Order" in old + new
+    assert requested_format(module.Shop) == (INACTIVE_ROW_FIELD_FORMAT if has_rows else CARRY_OVER_FORMAT)
     replica = await before_migration(module)
     await replica.upgrade(2)
     for _ in range(2):
