@@ -48,6 +48,8 @@ class Kind(NamedTuple):
     """Information about an annotated type."""
 
     annotation: Any
+    #: Its `type_info`. The names in string annotations may later be gone, or refer to other classes.
+    info: seen.Type
     #: The type as text. It is identical in every release and on every Python version.
     text: str
     #: Whether values of the type are deeply immutable, so that a reference is as good as a copy.
@@ -355,6 +357,7 @@ def analyze_type(annotation: Any, version: int | None = None) -> Kind:
     containers: dict[type[seen.Type], type] = {seen.DictType: dict, seen.ListType: list, seen.SetType: set}
     return Kind(
         annotation=annotation,
+        info=info,
         text=text,
         fixed=found.fixed,
         sets=found.sets,

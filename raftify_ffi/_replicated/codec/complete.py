@@ -28,13 +28,13 @@ _NO_INT: Final[Any] = Annotated[int, msgspec.Meta(ge=1, le=0)]
 class CompletenessCheck:
     """The check for one type. It may return False for complete data, which only costs time."""
 
-    def __init__(self, annotation: Any) -> None:
-        self._annotation = annotation
+    def __init__(self, info: seen.Type) -> None:
+        self._info = info
 
     @cached_property
     def _decode(self) -> Callable[[Any], Any] | None:
         try:
-            return msgpack.Decoder(_stand_in(seen.type_info(self._annotation))).decode
+            return msgpack.Decoder(_stand_in(self._info)).decode
         except (TypeError, ValueError):
             return None  # some keys, field names and unions have no stand-in
 

@@ -11,10 +11,10 @@ copy would not be `identical` (`compare.py`), because old entries must replay to
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from functools import cached_property, partial
+from functools import cached_property, partial, reduce
 from math import inf
 from typing import Annotated, Any, Final, NamedTuple
 from uuid import UUID
@@ -24,7 +24,7 @@ from msgspec import inspect as seen
 from msgspec import msgpack
 
 from .added_values import types_within
-from .annotations import bare, constraints
+from .annotations import Kind, bare, constraints
 from .compare import EXACT_EQUALITY_TYPES
 from .json_type import JSON_SCALARS, MAX_ARGUMENT_DEPTH, JsonType, is_json
 from .records import class_of, is_plain_record
@@ -53,16 +53,21 @@ _Test = Callable[[Any], bool]
 
 
 class LosslessEncoder:
-    """Encodes the lossless values of one type. `has_hooks` says whether it has a `__post_init__`."""
+    """Encodes the lossless values of one type. `kinds` describe the type, or else its fields."""
 
-    def __init__(self, annotation: Any, has_hooks: bool) -> None:
+    def __init__(self, annotation: Any, info: seen.Type, kinds: Collection[Kind]) -> None:
         self._annotation = annotation
-        self._has_hooks = has_hooks
+        self._info = info
+        self._has_hooks = any(kind.hooks for kind in kinds)
+        #: A type with an `init=False` field is encoded through `ordered`, which also sorts its sets.
+        self._sorts_sets = any(kind.unassigned for kind in kinds) and any(kind.sets for kind in kinds)
 
     @cached_property
     def accepts(self) -> _Test:
         """Tests whether a value is lossless, apart from `__post_init__` and the encoder's errors."""
-        return _as_test(_check_of(seen.type_info(self._annotation), MAX_ARGUMENT_DEPTH))
+        if self._sorts_sets:
+            return _reject
+        return _as_test(_check_of(self._info, MAX_ARGUMENT_DEPTH))
 
     @cached_property
     def _decode(self) -> Callable[[bytes], Any]:
@@ -150,9 +155,13 @@ def _union_check(info: seen.UnionType, depth: int) -> _Check:
     checks = [_check_of(one, depth) for one in members]
     classes = frozenset(cls for check in checks for cls in check.classes)
     tests = [check.test for check in checks if check.test is not _reject]
-    if len(tests) <= 1:
-        return _Check(classes, *tests)
-    return _Check(classes, lambda value: any(test(value) for test in tests))
+    if not tests:
+        return _Check(classes)
+    return _Check(classes, reduce(_either, tests))
+
+
+def _either(first: _Test, second: _Test) -> _Test:
+    return lambda value: first(value) or second(value)
 
 
 # ---- scalars ---------------------------------------------------------------------------------------------------------

@@ -43,6 +43,10 @@ def is_plain_record(cls: Any) -> bool:
     if hasattr(cls, "__getattr__") or cls.__getattribute__ is not object.__getattribute__:
         return False
 
+    class_variables = set(getattr(cls, "__dataclass_fields__", ())).difference(names)
+    if any(inspect.isdatadescriptor(_class_attribute(cls, name)) for name in class_variables):
+        return False  # msgspec encodes such a property as one more field
+
     attributes = [_class_attribute(cls, name) for name in names]
     if has_dict:
         return not is_struct and not any(map(inspect.isdatadescriptor, attributes))

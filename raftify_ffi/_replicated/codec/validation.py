@@ -86,9 +86,9 @@ def _shape(data: bytes) -> Counter[Hashable]:
     return found
 
 
-def keeps_shape(annotation: Any) -> bool:
+def keeps_shape(info: seen.Type) -> bool:
     """Whether all complete data of this type (`complete.py`) passes `check_shape`."""
-    return all(_keeps_shape(info) for info, _, _ in types_within(seen.type_info(annotation)))
+    return all(_keeps_shape(one) for one, _, _ in types_within(info))
 
 
 def _keeps_shape(info: seen.Type) -> bool:

@@ -49,8 +49,8 @@ class Codec:
         self._strict = msgpack.Decoder(kind.annotation).decode
         self._lenient = msgpack.Decoder(kind.annotation, strict=False).decode
         self._stored: dict[bool, StoredDecoder] = {}
-        self.lossless = LosslessEncoder(kind.annotation, kind.hooks)
-        self.is_complete = CompletenessCheck(kind.annotation).is_complete
+        self.lossless = LosslessEncoder(kind.annotation, kind.info, [kind])
+        self.is_complete = CompletenessCheck(kind.info).is_complete
 
         self.read = self._read_ints if kind.ints else self._strict
         self.read_result = self._read_stored if kind.hooks else self.read

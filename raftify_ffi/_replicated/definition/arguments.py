@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any, Final, Union
 
 import msgspec
+from msgspec import inspect as seen
 from msgspec import msgpack
 
 from ..._util.canonical import ordered
 from ..._util.numpy_numbers import encode_numpy
-from ..codec.annotations import Kind
+from ..codec.annotations import Kind, analyze_type
 from ..codec.compare import identical, loss
 from ..codec.complete import CompletenessCheck
 from ..codec.json_type import check_argument_depth
@@ -40,11 +41,13 @@ class ArgumentCodec:
         self.keyword_only = tuple(one.name for one in parameters if one.kind is _Parameter.KEYWORD_ONLY)
 
         self._all_scalars = all(kind.scalar for kind in kinds.values())
-        self._has_dataclasses = any(kind.dataclasses for kind in kinds.values())
         self._has_dates = any(kind.dates for kind in kinds.values())
         self._has_unassigned = any(kind.unassigned for kind in kinds.values())
         #: Whether the codec may accept arguments that Python would encode differently.
         self.is_ambiguous = self._has_dates or any(kind.records for kind in kinds.values())
+        #: Whether arguments are known to be valid if they encode to the bytes that were sent. A
+        #: dataclass that lacks a field does that too.
+        self._equal_bytes_suffice = not any(kind.dataclasses or kind.dates for kind in kinds.values())
 
         declared = [(name, kind.annotation) for name, kind in kinds.items()]
         received = msgspec.defstruct("Arguments", declared, forbid_unknown_fields=True)
@@ -54,13 +57,17 @@ class ArgumentCodec:
 
         #: Whether msgspec's constructor would accept arguments that Python rejects.
         self._needs_binding = any(one.kind is not _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
-        sent = [(name, _sent_type(kind)) for name, kind in kinds.items()]
-        if not self._needs_binding:
-            sent = [_with_default(one, annotation) for one, (_, annotation) in zip(parameters, sent)]
-        self._call = msgspec.defstruct("Call", sent)
+        sent = {name: _or_int(kind.exact) if float in kind.exact else kind for name, kind in kinds.items()}
+        if self._needs_binding:
+            fields = [(name, kind.annotation) for name, kind in sent.items()]
+        else:
+            fields = [_with_default(one, sent[one.name].annotation) for one in parameters]
+        self._call = msgspec.defstruct("Call", fields)
 
-        self._lossless = LosslessEncoder(self._call, any(kind.hooks for kind in kinds.values()))
-        self._is_complete = CompletenessCheck(self._call).is_complete
+        field_infos = tuple(seen.Field(name, name, kind.info) for name, kind in sent.items())
+        self._info = seen.StructType(self._call, field_infos)
+        self._lossless = LosslessEncoder(self._call, self._info, sent.values())
+        self._is_complete = CompletenessCheck(self._info).is_complete
 
     # ---- on the caller -----------------------------------------------------------------------------------------------
 
@@ -106,7 +113,7 @@ class ArgumentCodec:
     def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
         """Decodes the arguments for a method of `state`, and checks them, because the caller is not trusted."""
         read = self._decode(data)
-        if not self.is_ambiguous:
+        if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == _encode(read)):
             return _values_of(read)
         if not is_exact(state):
             return _values_of(self._checked_in_format_1(data, read))
@@ -117,32 +124,23 @@ class ArgumentCodec:
         if self._lossless.accepts(self._call(*values)):
             compare_shapes(data, _encode(read))
         else:
-            again = self._encode(read)
-            if self._may_differ(data, again):
-                check_shape(data, read, again)
+            check_shape(data, read, self._encode(read))
         return values
 
     @cached_property
     def _keeps_shape(self) -> bool:
-        return keeps_shape(self._call)
-
-    def _may_differ(self, data: bytes | memoryview | msgspec.Raw, again: bytes) -> bool:
-        """A dataclass that lacks a field has the same encoding as it was sent with."""
-        return self._has_dataclasses or self._has_dates or bytes(data) != again
+        return keeps_shape(self._info)
 
     def _checked_in_format_1(self, data: bytes | memoryview | msgspec.Raw, read: Any) -> Any:
         again = _encode(read)
-        if not self._may_differ(data, again):
-            return read
         check_shape(data, read, again)
         return self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
 
 
-def _sent_type(kind: Kind) -> Any:
+@cache
+def _or_int(scalars: frozenset[type]) -> Kind:
     """An int for a `float` parameter is sent as it is, and the nodes convert it."""
-    if float not in kind.exact:
-        return kind.annotation
-    return Union[tuple(kind.exact | {int})]  # noqa: UP007  (the members are only known at run time)
+    return analyze_type(Union[tuple(scalars | {int})])  # noqa: UP007  (the members are only known at run time)
 
 
 def _decode_with_json(decode: Callable[[Any], Any], data: Any) -> Any:
