@@ -87,14 +87,14 @@ def _leave_unchanged(self: Any) -> None:
 
 
 def _overwrite(self: Any) -> None:
-    _set(self, "a", "overwritten")
+    set_field(self, "a", "overwritten")
 
 
 def _derive(self: Any) -> None:
     object.__setattr__(self, "derived", 5)
 
 
-def _set(record: Any, name: str, value: Any) -> None:
+def set_field(record: Any, name: str, value: Any) -> None:
     (msgspec.structs.force_setattr if isinstance(record, msgspec.Struct) else object.__setattr__)(record, name, value)
 
 
@@ -102,7 +102,7 @@ def _record(cls: Any, fields: dict[str, Typed], hashable: bool) -> Typed:
     def build(values: dict[str, Any]) -> Any:
         record = cls(**values)
         if not isinstance(record, (tuple, dict)):
-            _set(record, "a", values["a"])  # as a command would, whatever `__post_init__` has done
+            set_field(record, "a", values["a"])  # as a command would, whatever `__post_init__` has done
         return record
 
     values = st.fixed_dictionaries({name: one.values for name, one in fields.items()}).map(build)
@@ -236,7 +236,7 @@ def altered(draw: st.DrawFn, value: Any, variants: Callable[[Any], list[Callable
     if type(value) in (list, dict):
         changed[child] = altered(draw, value[child], variants)
     else:
-        _set(changed, child, altered(draw, getattr(value, child), variants))
+        set_field(changed, child, altered(draw, getattr(value, child), variants))
     return changed
 
 
