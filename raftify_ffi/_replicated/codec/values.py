@@ -102,7 +102,17 @@ class Codec:
             if not self._kind.unassigned and _encode(decoded) == bytes(data):
                 return True
         # Sets, UTC offsets and large ints also change that encoding.
-        return self.is_complete(data) or self.encode(decoded) == bytes(data)
+        if self.is_complete(data) and not self._needs_lenient_decoder(data):
+            return True
+        return self.encode(decoded) == bytes(data)
+
+    def _needs_lenient_decoder(self, data: Any) -> bool:
+        """That decoder reads large ints, but it also converts other strings, such as decimals."""
+        try:
+            self._strict(data)
+        except msgspec.ValidationError:
+            return True
+        return False
 
     def _stored_decoder(self, keep_ints: bool) -> StoredDecoder:
         if keep_ints not in self._stored:

@@ -365,6 +365,7 @@ def basic_types() -> list[Sample]:
         limited(collection(list, FLOAT)),
         limited(mapping(STR, INT)),
         fixed_tuple(INT, FLOAT),
+        fixed_tuple(_one_of(int, 2**64), _one_of(Decimal, Decimal("-0"), Decimal("1.50"))),
         JSON,
     ]
 
