@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 SETS: Final = (set, frozenset)
+_UNCHANGED_TYPES: Final = frozenset((type(None), bool, float, str, bytes))
 #: The decoder only accepts UTC offsets in whole minutes.
 _MINUTE: Final = timedelta(minutes=1)
 
@@ -46,6 +47,8 @@ def ordered(value: Any, digits: bool = False, offsets: bool = False, times: _Rep
     """
     kind = type(value)
     changed: Any
+    if kind in _UNCHANGED_TYPES:
+        return value
     if kind is int:
         return str(value) if digits and not -(1 << 63) <= value < 1 << 64 else value
     if times is not None and kind in (datetime, time) and (changed := times(value)) is not None:

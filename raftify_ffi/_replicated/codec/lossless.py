@@ -102,17 +102,21 @@ class _Check(NamedTuple):
 
     classes: frozenset[type] = frozenset()
     test: _Test = _reject
+    #: Tests all items of a container without a call for each, if that is possible.
+    test_of_all: _Test | None = None
 
 
 def _as_test(check: _Check) -> _Test:
-    classes, test = check
+    classes, test, _ = check
     if not classes:
         return test
     return lambda value: type(value) in classes or test(value)
 
 
 def _as_test_of_all(check: _Check) -> Callable[[Iterable[Any]], bool]:
-    classes, test = check
+    classes, test, test_of_all = check
+    if test_of_all is not None:
+        return test_of_all
     if test is _reject:
         return lambda values: classes.issuperset(map(type, values))
 
@@ -135,9 +139,9 @@ def _check_of(info: Any, depth: int) -> _Check:
     if type(info) in _TIMES:
         return _Check(test=_time_test(_TIMES[type(info)], info.tz))
     if isinstance(info, seen.EnumType):
-        return _Check(test=_enum_test(info.cls))
+        return _enum_check(info.cls)
     if isinstance(info, seen.LiteralType):
-        return _Check(test=_literal_test(info.values))
+        return _literal_check(info.values)
     if isinstance(getattr(info, "cls", None), JsonType):
         return _Check(JSON_SCALARS, partial(is_json, depth=min(depth, info.cls.depth)))
     if depth == 0:
@@ -170,18 +174,20 @@ def _either(first: _Test, second: _Test) -> _Test:
 def _scalar_check(cls: type, limits: dict[str, Any]) -> _Check:
     if not limits:
         return _Check(frozenset((cls,)))
-    decode = msgpack.Decoder(Annotated[cls, msgspec.Meta(**limits)]).decode
+    constrained: Any = Annotated[cls, msgspec.Meta(**limits)]
+    decode = msgpack.Decoder(list[constrained]).decode
 
-    def meets_constraints(value: Any) -> bool:
-        if type(value) is not cls:
-            return False
+    def meet_constraints(values: tuple[Any, ...]) -> bool:
         try:
-            decode(_encode(value))
+            decode(_encode(values))
         except _CODEC_ERRORS:
             return False
         return True
 
-    return _Check(test=meets_constraints)
+    return _Check(
+        test=lambda value: type(value) is cls and meet_constraints((value,)),
+        test_of_all=lambda values: {cls}.issuperset(map(type, values)) and meet_constraints(tuple(values)),
+    )
 
 
 def _time_test(cls: type[Any], requires_zone: bool | None) -> _Test:
@@ -198,20 +204,32 @@ def _time_test(cls: type[Any], requires_zone: bool | None) -> _Test:
     return is_utc_or_naive
 
 
-def _enum_test(cls: type[enum.Enum]) -> _Test:
+def _enum_check(cls: type[enum.Enum]) -> _Check:
     """`_missing_` can create further instances, and a mixed-in `str` or `int` can differ from the
     member's value. So the class alone proves nothing.
     """
     try:
         members = {id(one) for one in cls if _encode(one) == _encode(one._value_)}
     except _CODEC_ERRORS:
-        return _reject
-    return lambda value: id(value) in members
+        return _Check()
+    return _Check(
+        test=lambda value: id(value) in members,
+        test_of_all=lambda values: members.issuperset(map(id, values)),
+    )
 
 
-def _literal_test(values: tuple[Any, ...]) -> _Test:
-    by_class = {cls: {one for one in values if type(one) is cls} for cls in set(map(type, values))}
-    return lambda value: value in by_class.get(type(value), ())
+def _literal_check(literals: tuple[Any, ...]) -> _Check:
+    by_class = {cls: {one for one in literals if type(one) is cls} for cls in set(map(type, literals))}
+
+    def is_allowed(value: Any) -> bool:
+        return value in by_class.get(type(value), ())
+
+    def are_allowed(values: Collection[Any]) -> bool:
+        if len(set(map(type, values))) == 1 and is_allowed(next(iter(values))):
+            values = set(values)
+        return all(map(is_allowed, values))
+
+    return _Check(test=is_allowed, test_of_all=are_allowed)
 
 
 # ---- containers and records ------------------------------------------------------------------------------------------
@@ -271,7 +289,7 @@ def _dict_test(info: seen.DictType, depth: int) -> _Test:
 
 
 def _tuple_test(cls: type[Any], checks: list[_Check]) -> _Test:
-    positions = [(index, *check) for index, check in enumerate(checks)]
+    positions = [(index, check.classes, check.test) for index, check in enumerate(checks)]
 
     def items_pass(value: Any) -> bool:
         if type(value) is not cls or len(value) != len(positions):
@@ -292,7 +310,7 @@ def _typed_dict_test(checks: dict[str, _Check], required: set[str]) -> _Test:
         for key, item in value.items():
             if type(key) is not str or key not in checks:
                 return False
-            classes, test = checks[key]
+            classes, test, _ = checks[key]
             if type(item) not in classes and not test(item):
                 return False
         return len(value) == len(checks) or required <= value.keys()
@@ -302,7 +320,7 @@ def _typed_dict_test(checks: dict[str, _Check], required: set[str]) -> _Test:
 
 def _attributes_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:
     """The `__dict__` must have exactly the fields. msgspec omits a default that only the class has."""
-    fields = [(name, *check) for name, check in checks.items()]
+    fields = [(name, check.classes, check.test) for name, check in checks.items()]
     count = len(fields)
 
     def attributes_pass(value: Any) -> bool:
@@ -322,7 +340,7 @@ def _attributes_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:
 
 
 def _slots_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:
-    fields = [(name, *check) for name, check in checks.items()]
+    fields = [(name, check.classes, check.test) for name, check in checks.items()]
 
     def slots_pass(value: Any) -> bool:
         if type(value) is not cls:
