@@ -52,7 +52,7 @@ CLASS_DEFAULT_FORMAT: Final = 5
 #: classes with such a migration request this.
 CARRY_OVER_FORMAT: Final = 6
 #: A table accepts a row in which a command has set a field that is not active yet, and discards that value. Only classes
-#: whose rows contain dataclasses request this. They do so before they add a field, so that it is active by then.
+#: whose rows contain dataclasses or Structs request this. They do so before they add a field, to have it by then.
 INACTIVE_ROW_FIELD_FORMAT: Final = 7
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------

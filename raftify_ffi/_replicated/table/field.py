@@ -13,6 +13,7 @@ from ..._capacity.ledger import Account
 from ..codec.added_values import find_value
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import analyze_type, kind_at
+from ..codec.compare import field_names
 from ..codec.result_encoder import ResultEncoder
 from ..codec.table_types import TableBacked
 from ..codec.values import Codec
@@ -47,7 +48,8 @@ class TableType:
             raise TypeError(f"{where}: {error}") from None
         #: The dict with the same contents.
         self.as_dict: Any = dict[arguments]  # type: ignore[valid-type,misc]
-        self.has_dataclasses = self._value.dataclasses
+        #: Whether the rows contain a dataclass or a Struct.
+        self.has_objects = any(field_names(cls) is not None for _, cls in self._value.classes)
         self._encode = ResultEncoder(self._value).encode
         #: Values that were stored in an older class version lack the fields that were added since.
         self.decode = Codec(kind_at(self._value, 0)).read_result

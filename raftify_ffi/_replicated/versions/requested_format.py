@@ -62,7 +62,7 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
     yield from (added.format for added in layout.added.values())
     for formats in (*layout.removed.values(), *layout.formats.values()):
         yield from (formats.start, formats.stop)
-    if any(issubclass(table.cls, Table) and table.has_dataclasses for table in layout.tables.values()):
+    if any(issubclass(table.cls, Table) and table.has_objects for table in layout.tables.values()):
         yield INACTIVE_ROW_FIELD_FORMAT
     for part in layout.parts.values():
         if part.key is not None and part.layout.class_defaults(part.cls):

@@ -3,6 +3,7 @@
 import dataclasses
 from typing import Annotated, Any
 
+import msgspec
 import pytest
 
 from raftify_ffi import Replicated, Since, Table, command
@@ -62,7 +63,33 @@ async def test_an_entry_of_an_older_format_replays_to_its_error() -> None:
         replica.call(new.place)
 
 
-def test_a_table_without_dataclasses_needs_no_new_format() -> None:
+async def test_a_value_that_is_assigned_to_a_struct_is_discarded() -> None:
+    def shop(version: int) -> Any:
+        note = [("note", Annotated[str, Since(2)], "")] if version == 2 else []
+        line = msgspec.defstruct("Line", [("price", float), *note])
+
+        class Shop(Replicated, version=version):
+            lines: Table[int, line]
+
+            def __init__(self) -> None:
+                self.lines = Table()
+
+            @command
+            def add(self) -> None:
+                added = line(1.5)
+                if note:
+                    added.note = "fragile"
+                self.lines[0] = added
+
+        return Shop
+
+    old, new = shop(1), shop(2)
+    replica = await upgraded(old, new, requested_format(old))
+    replica.call(new.add)
+    assert msgspec.structs.astuple(replica.state.lines[0]) == (1.5, "")
+
+
+def test_a_table_of_tuples_needs_no_new_format() -> None:
     class Totals(Replicated):
         totals: Table[str, tuple[int, float]]
 
