@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
 
 T = TypeVar("T")
+
+#: Marks the errors about a node's limit of connections, which have no code of their own in any release.
+CONNECTION_LIMIT_ADVICE: Final = "close some (one client per process is enough)"
 Status = Mapping[str, Any]
 
 #: How long to wait for the other addresses if one has accepted a connection. A machine that is down never refuses one.
@@ -169,6 +172,9 @@ async def node_status(addr: str, timeout: float) -> dict[str, Any]:
         except TlsError:
             raise
         except (ConnectionFailed, NoLeader, RaftTimeout) as error:  # one class for each moment at which time is up
+            if CONNECTION_LIMIT_ADVICE in str(error):
+                reason = str(error).rpartition(f"{addr}: ")[2]
+                raise CliError(f"{addr}: {reason}", ExitCode.NO_CONNECTION) from error
             raise CliError(
                 f"{addr}: the connection was accepted, but no node answered within {timeout:g} s; check whether the "
                 "node is hung, or whether another service uses this port",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -30,6 +31,8 @@ from ._variables import VariableOption, check_variables
 
 _DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
 _option: Final = partial(click.option, cls=VariableOption)
+#: The limit on open files that `serve` asks for.
+_OPEN_FILES: Final = 65_536
 
 
 def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any]:
@@ -214,11 +217,21 @@ def _serve(
         elif config.state_quota is None:
             config.state_quota = _default_sql_quota(plan.disk(database), database) if sql else plan.memory.state_quota
         store: Any = kit.SqliteStore(database, extensions=extensions, **sql_settings) if sql else kit.SharedState()
+        _raise_open_file_limit()
         unmap_large_buffers()
         # Unless mapped memory is limited, SQL's threads are faster with heaps of their own.
         if plan.memory.is_small and (not sql or mapped_limits()):
             use_small_threads()
         run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
+
+
+def _raise_open_file_limit() -> None:
+    """The usual soft limit of 1024 would allow only 512 clients. An embedded node leaves this to its application."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = _OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _OPEN_FILES)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        with suppress(OSError, ValueError):  # macOS has a further limit
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def _default_sql_quota(disk: DiskPlan, database: Path) -> int:

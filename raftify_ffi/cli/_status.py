@@ -13,7 +13,7 @@ from .._model.status import not_joined
 from .._model.store_kind import STORE_MISMATCH_ADVICE
 from .._model.tls import certificate_warning
 from . import _differences, _render
-from ._cluster import node_status, split_addrs
+from ._cluster import CONNECTION_LIMIT_ADVICE, node_status, split_addrs
 from ._exit import CliError, ExitCode, code_of, one_line
 
 if TYPE_CHECKING:
@@ -263,8 +263,12 @@ class View:
         if newest is None:
             return set()
         up = {status["node_id"] for status in self.statuses if status["role"] in ("leader", "follower")}
-        if newest["role"] == "leader":
-            up |= {int(key) for key, peer in (newest.get("peers") or {}).items() if self._hears(peer)}
+        full = {addr for addr, reason in self.failures().items() if CONNECTION_LIMIT_ADVICE in reason}
+        for key, peer in (newest.get("peers") or {}).items():
+            is_heard_by_leader = newest["role"] == "leader" and self._hears(peer)
+            only_refuses_clients = peer.get("addr") in full and peer.get("connected")
+            if is_heard_by_leader or only_refuses_clients:
+                up.add(int(key))
         return up & (set(newest["voters"]) - self._waiting())
 
     def _waiting(self) -> set[int]:

@@ -221,11 +221,14 @@ fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request
 
 /// Returns the error of a request that has given up because of `leader_timeout`.
 fn without_leader(context: &RequestContext, request: &Request, progress: &Progress) -> Error {
-    let text = format!(
+    let mut text = format!(
         "the cluster at {} has had no leader for leader_timeout={:?}; start a majority of its nodes",
         context.cluster.addrs.join(", "),
         context.leader_timeout.unwrap_or_default()
     );
+    if let Some(last) = progress.last().filter(|last| last.code == ErrorCode::ConnectionFailed) {
+        text = format!("{text}, or see why the last attempt failed: {}", last.message);
+    }
     match if changes_nothing(request) { Committed::No } else { progress.committed() } {
         Committed::No => Error::not_done(ErrorCode::NoLeader, text),
         committed => Error::new(ErrorCode::Timeout, committed, format!("{text}. The request may have been applied")),

@@ -10,16 +10,20 @@
 //! has been reused for another file.
 
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::error::is_out_of_descriptors;
 
-const NONE: RawFd = -1;
+const WORD_BITS: usize = 64;
 
-/// The registered descriptors. If the list is full, the only consequence is that additional descriptors stay open
-/// in children.
-static OPEN: [AtomicI32; 4096] = [const { AtomicI32::new(NONE) }; 4096];
+/// One bit for each descriptor number up to Linux's default maximum. Higher ones merely stay open in children.
+static OPEN: [AtomicU64; 16_384] = [const { AtomicU64::new(0) }; 16_384];
+
+fn bit_of(descriptor: RawFd) -> Option<(&'static AtomicU64, u64)> {
+    let number = usize::try_from(descriptor).ok()?;
+    Some((OPEN.get(number / WORD_BITS)?, 1 << (number % WORD_BITS)))
+}
 
 /// A guard that keeps a descriptor registered until it is dropped. In a struct, declare it before the descriptor so
 /// that it is dropped first.
@@ -29,10 +33,8 @@ pub struct Inherited(RawFd);
 impl Inherited {
     pub fn note(descriptor: &impl AsRawFd) -> Self {
         let descriptor = descriptor.as_raw_fd();
-        for slot in &OPEN {
-            if slot.compare_exchange(NONE, descriptor, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
-                break;
-            }
+        if let Some((word, bit)) = bit_of(descriptor) {
+            word.fetch_or(bit, Ordering::AcqRel);
         }
         Inherited(descriptor)
     }
@@ -40,17 +42,19 @@ impl Inherited {
 
 impl Drop for Inherited {
     fn drop(&mut self) {
-        for slot in &OPEN {
-            if slot.compare_exchange(self.0, NONE, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
-                break;
-            }
+        if let Some((word, bit)) = bit_of(self.0) {
+            word.fetch_and(!bit, Ordering::AcqRel);
         }
     }
 }
 
 /// Drains the list. A forked child calls this and closes the descriptors with raw system calls.
 pub fn take_inherited() -> impl Iterator<Item = RawFd> {
-    OPEN.iter().map(|slot| slot.swap(NONE, Ordering::AcqRel)).filter(|descriptor| *descriptor != NONE)
+    let used = OPEN.iter().zip((0..).step_by(WORD_BITS)).filter(|(word, _)| word.load(Ordering::Acquire) != 0);
+    used.flat_map(|(word, first)| {
+        let bits = word.swap(0, Ordering::AcqRel);
+        (0..WORD_BITS).zip(first..).filter(move |(bit, _)| (bits >> bit) & 1 == 1).map(|(_, descriptor)| descriptor)
+    })
 }
 
 /// The delay between retries, and the number of retries.

@@ -628,7 +628,14 @@ fn connections_take_half_of_the_descriptors_at_most() {
     for (descriptors, connections) in
         [(Some(1024), 512), (Some(256), 128), (Some(0), 16), (Some(20), 16), (Some(1 << 20), 1024), (None, 1024)]
     {
-        assert_eq!(connections_for(descriptors), connections, "{descriptors:?}");
+        assert_eq!(connections_for(descriptors, 28 << 20), connections, "{descriptors:?}");
+    }
+}
+
+#[test]
+fn a_node_with_more_memory_accepts_more_connections() {
+    for (descriptors, connections) in [(Some(1024), 512), (Some(20_000), 10_000), (None, 13_312)] {
+        assert_eq!(connections_for(descriptors, 832 << 20), connections, "{descriptors:?}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! Connects to another node. A connection counts as established only once the other side has responded.
 
 use std::future::ready;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::error::ErrorCode;
 use crate::transport::protocol::error_text::chain;
 use crate::transport::tls::reason::{handshake, Side};
 use crate::transport::tls::DialConfig;
-use crate::transport::types::unreachable::Unreachable;
+use crate::transport::types::unreachable::{Unreachable, CONNECTION_LIMIT_ADVICE};
 
 /// Timeouts for an outgoing connection.
 #[derive(Clone, Copy)]
@@ -27,9 +28,16 @@ pub struct DialTimeouts {
     pub keepalive: Duration,
 }
 
+/// A node whose spare slots are also in use cannot afford to say why it closes a connection.
+fn closed_immediately(addr: &str) -> Unreachable {
+    let cause = "it closed the connection, so the node is stopping or has reached its limit of connections";
+    format!("{addr}: {cause}; if it is running, {CONNECTION_LIMIT_ADVICE}").into()
+}
+
 fn handshake_failure(addr: &str, error: &std::io::Error, tls: Option<&DialConfig>) -> Unreachable {
     match handshake(error, Side::Dialled, tls.map(|tls| tls.cert.as_path())) {
         Some(reason) => Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: {reason}"), refused: false },
+        None if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => closed_immediately(addr),
         None => format!("{addr}: {}", chain(error)).into(),
     }
 }
@@ -81,12 +89,12 @@ pub async fn connect(
         // outcome. The caller opens a new connection instead.
         let lost = failed("the connection was lost");
         let connector = tower::service_fn(move |_| ready(socket.take().ok_or_else(|| lost.clone())));
-        let channel = endpoint.connect_with_connector(connector).await.map_err(|e| failed(&chain(&e)))?;
+        let channel = endpoint.connect_with_connector(connector).await.map_err(|_| closed_immediately(addr))?;
         match heard.await {
             Ok(Ok(())) => Ok(SanitizedChannel { channel, socket: liveness }),
             Ok(Err(e)) => Err(handshake_failure(addr, &e, tls.as_ref())),
             // A write failed before the first read.
-            Err(_) => Err(failed("it closed the connection")),
+            Err(_) => Err(closed_immediately(addr)),
         }
     };
     let late = |_| Err(failed(&format!("no connection within {:?}", timeouts.connect)));

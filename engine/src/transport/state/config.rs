@@ -63,22 +63,26 @@ impl TransportConfig {
             hello_timeout: Duration::from_secs(5),
             keepalive: Duration::from_secs(5),
             snapshot_stall: Duration::from_secs(30),
-            max_connections: connections_for(getrlimit(Resource::Nofile).current),
+            max_connections: connections_for(getrlimit(Resource::Nofile).current, Limits::of(config).total),
             max_streams: 256,
             tls: None,
         }
     }
 }
 
-/// Returns the limit on accepted connections: half of the process's file descriptor limit. The other half is left
-/// for the log, outgoing connections and the application. `None` means that descriptors are unlimited.
-pub(in crate::transport) fn connections_for(descriptors: Option<u64>) -> usize {
-    let half = descriptors.and_then(|limit| usize::try_from(limit / 2).ok()).unwrap_or(MAX_CONNECTIONS);
-    half.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
+/// Returns the limit on accepted connections: half of the process's file descriptor limit, if the node has the memory
+/// for them. The other half is left for the log, outgoing connections and the application. `None` means that
+/// descriptors are unlimited.
+pub(in crate::transport) fn connections_for(descriptors: Option<u64>, buffer_bytes: usize) -> usize {
+    let by_memory = (buffer_bytes / CONNECTION_BYTES).max(SMALL_NODE_CONNECTIONS);
+    let half = descriptors.and_then(|limit| usize::try_from(limit / 2).ok()).unwrap_or(by_memory);
+    half.clamp(MIN_CONNECTIONS, by_memory)
 }
 
-/// Upper limit on the accepted connections.
-pub(in crate::transport) const MAX_CONNECTIONS: usize = 1024;
+/// A node accepts one connection for this much of `max_buffer_bytes`, which follows the size of its machine.
+const CONNECTION_BYTES: usize = 64 << 10;
+/// Even the smallest node has the memory for this many.
+const SMALL_NODE_CONNECTIONS: usize = 1024;
 
 /// Lower limit on the accepted connections; with fewer, peers would be kept out.
 pub(in crate::transport) const MIN_CONNECTIONS: usize = 16;

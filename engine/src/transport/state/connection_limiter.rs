@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::transport::types::unreachable::CONNECTION_LIMIT_ADVICE;
+
 /// The maximum number of spare slots. A member uses three connections.
 const SPARE: usize = 64;
 
@@ -95,7 +97,7 @@ impl SpareSlot {
 }
 
 pub fn full(limit: usize) -> String {
-    format!("this node has reached its limit of {limit} connections; close some (one client per process is enough)")
+    format!("this node has reached its limit of {limit} connections; {CONNECTION_LIMIT_ADVICE}")
 }
 
 #[cfg(test)]

@@ -2,6 +2,10 @@
 
 use crate::error::ErrorCode;
 
+/// What to do about a node at its limit of connections. `raftify_cli` recognises the part before the comma.
+pub const CONNECTION_LIMIT_ADVICE: &str =
+    "close some (one client per process is enough), or raise the node's ulimit -n and max_buffer_bytes";
+
 /// Why a node is unreachable, or is not the intended node. The code is `Tls`, `ClusterMismatch` or
 /// `ConnectionFailed`. No request was sent.
 ///
