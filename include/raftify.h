@@ -414,6 +414,10 @@
  * QUERY records, each as a little-endian uint64, and may be empty. A batch must list every record that was drained
  * before its last command was applied and whose answer it may have changed since. Once a record has been listed,
  * the library repeats the query with a new token.
+ *
+ * Since 0.7.0, `index` is how many microseconds after the drain the query may still start, or UINT64_MAX. If other
+ * queries delay it for longer, call raftify_skip_query instead of running it. `term` identifies the caller, so that
+ * you can let callers take turns. It is 0 for this node's application.
  */
 #define RAFTIFY_EVENT_QUERY 8
 
@@ -2038,6 +2042,18 @@ raftify_status raftify_answer(struct raftify_node *node,
                               const uint8_t *data,
                               size_t len,
                               struct raftify_error **error);
+
+/**
+ * Answers a QUERY without running it, because other queries have delayed it for longer than its record allows. Its
+ * caller is told that the node is overloaded. A watched query is repeated later.
+ *
+ * token: the record's token. With 0, the node only notes in its status that it is overloaded; use that for a query
+ *   that did not go through the library.
+ * error: optional; receives an error object on failure.
+ * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
+ *   Since: 0.7.0.
+ */
+raftify_status raftify_skip_query(struct raftify_node *node, uint64_t token, struct raftify_error **error);
 
 /**
  * Delivers the result of one `wanted` command before its APPLY is answered. Use it for large results, which would

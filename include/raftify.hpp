@@ -237,6 +237,7 @@ class Requests {
     for (int32_t last = 0; last != RAFTIFY_EVENT_CLOSED;) {
       raftify_queue_wait(queue_.get(), -1);
       const size_t count = raftify_queue_drain(queue_.get(), events.data(), events.size());
+      drained_at_ = std::chrono::steady_clock::now();
       for (size_t i = 0; i < count; ++i) {
         const raftify_event& event = events[i];
         last = event.kind;
@@ -249,6 +250,9 @@ class Requests {
       }
     }
   }
+
+  /// When the records that are being handled were drained.
+  std::chrono::steady_clock::time_point drained_at_;
 
  private:
   std::future<Completion> change(raftify_member_change one, Timeout timeout) {
@@ -400,6 +404,12 @@ class Node final : public detail::Requests<detail::OfNode> {
   }
 
   void on_query(const raftify_event& event, std::string_view question) {
+    const auto waited_us = (std::chrono::steady_clock::now() - drained_at_) / std::chrono::microseconds(1);
+    if (static_cast<uint64_t>(waited_us) > event.index) {
+      raftify_skip_query(handle_.get(), event.token, nullptr);
+      return;
+    }
+
     std::string answer;
     int32_t failed = 0;
     try {

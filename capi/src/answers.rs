@@ -174,6 +174,24 @@ pub unsafe extern "C" fn raftify_answer(
     }
 }
 
+/// Answers a QUERY without running it, because other queries have delayed it for longer than its record allows. Its
+/// caller is told that the node is overloaded. A watched query is repeated later.
+///
+/// token: the record's token. With 0, the node only notes in its status that it is overloaded; use that for a query
+///   that did not go through the library.
+/// error: optional; receives an error object on failure.
+/// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
+///   Since: 0.7.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_skip_query(
+    node: *mut NodeHandle,
+    token: u64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { call(node, error, |node| node.node().answer(MachineAnswer::QuerySkipped { id: token })) }
+}
+
 /// Delivers the result of one `wanted` command before its APPLY is answered. Use it for large results, which would
 /// otherwise all be in memory until the batch ends. The answer to the APPLY must have no outcome for this command.
 ///

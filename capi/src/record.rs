@@ -1,5 +1,7 @@
 //! Queue records: [`Record`], and the conversion of a node's reports into records.
 
+use std::time::{Duration, Instant};
+
 use raftify_engine::error::ErrorCode;
 use raftify_engine::machine::{ApplyBatch, ApplyEntry, MachineQuery, MachineRequest};
 use raftify_engine::node::LogRecord;
@@ -80,6 +82,10 @@ pub const RAFTIFY_EVENT_CLOSED: i32 = 7;
 /// QUERY records, each as a little-endian uint64, and may be empty. A batch must list every record that was drained
 /// before its last command was applied and whose answer it may have changed since. Once a record has been listed,
 /// the library repeats the query with a new token.
+///
+/// Since 0.7.0, `index` is how many microseconds after the drain the query may still start, or UINT64_MAX. If other
+/// queries delay it for longer, call raftify_skip_query instead of running it. `term` identifies the caller, so that
+/// you can let callers take turns. It is 0 for this node's application.
 pub const RAFTIFY_EVENT_QUERY: i32 = 8;
 /// Pull form: no caller is waiting for the QUERY with this `token` any more, so you can skip or interrupt it. It needs
 /// no answer, and may arrive after you have answered. You can ignore this record.
@@ -209,6 +215,10 @@ impl Payload {
     }
 }
 
+fn micros_until(moment: Instant) -> u64 {
+    u64::try_from(moment.saturating_duration_since(Instant::now()).as_micros()).unwrap_or(u64::MAX)
+}
+
 /// A record: one message to the owner of a queue.
 pub(crate) struct Record {
     pub(crate) kind: i32,
@@ -221,11 +231,13 @@ pub(crate) struct Record {
     pub(crate) term: u64,
     pub(crate) source: u64,
     pub(crate) data: Payload,
+    /// When a QUERY must have started.
+    start_by: Option<Instant>,
 }
 
 impl Record {
     fn new(kind: i32, source: u64, data: Payload) -> Self {
-        Record { kind, status: 0, count: 0, version: 0, token: 0, index: 0, term: 0, source, data }
+        Record { kind, status: 0, count: 0, version: 0, token: 0, index: 0, term: 0, source, data, start_by: None }
     }
 
     fn failed(kind: i32, source: u64, error: &Error) -> Self {
@@ -240,7 +252,7 @@ impl Record {
         let (data, len) = self.data.pointer();
         Event {
             token: self.token,
-            index: self.index,
+            index: self.start_by.map_or(self.index, micros_until),
             term: self.term,
             data,
             len,
@@ -327,6 +339,8 @@ impl Record {
     pub(crate) fn query(source: u64, query: MachineQuery) -> Self {
         let mut record = Self::new(RAFTIFY_EVENT_QUERY, source, Payload::Shared(query.data));
         (record.token, record.count) = (query.id, u32::from(query.is_watched));
+        (record.index, record.term) = (u64::MAX, query.caller);
+        record.start_by = query.start_within.and_then(|wait| Instant::now().checked_add(Duration::from_micros(wait)));
         record
     }
 

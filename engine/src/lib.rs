@@ -22,8 +22,8 @@ pub mod transport;
 
 pub use raftify_core as core;
 pub use raftify_core::types::{
-    address, budget, cluster, config, disk, entry, error, machine, prepare, request, roll_call, shared_buffer, status,
-    verification, wire,
+    address, budget, cluster, config, disk, entry, error, machine, prepare, query_turns, request, roll_call,
+    shared_buffer, status, verification, wire,
 };
 pub(crate) use raftify_core::types::{checksum, log_state, protobuf_fields};
 pub use raftify_core::Rng;

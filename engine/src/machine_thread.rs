@@ -6,12 +6,12 @@
 //!
 //! Invariants:
 //!
-//! - One call runs at a time, in the order of the requests and queries.
+//! - One call runs at a time, and requests run in their order. While both wait, requests and queries
+//!   get about half of the time each.
 //! - The state machine is not called again after its first failure, nor after
 //!   [`MachineThread::stop`].
 //! - It is dropped on its own thread, exactly once, before `on_end` runs.
 
-use std::collections::HashMap;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{channel, Receiver, Sender};
@@ -23,6 +23,7 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::machine::{ApplyBatch, MachineAnswer, MachineQuery, MachineRequest, Outcome};
 use crate::node::Node;
 use crate::prepare::{PrepareVerdict, Proposal};
+use crate::query_turns::{QueryStep, QueryTurns};
 use crate::verification::SliceDigest;
 
 /// The chunk size, in bytes, for buffering a state machine's small writes and reads.
@@ -323,9 +324,9 @@ fn serve(
 }
 
 /// Runs a query on the state machine. The caller receives the outcome, whether it is a result or a failure.
-fn ask(machine: &mut dyn StateMachine, node: &dyn Answers, MachineQuery { id, data, .. }: MachineQuery) {
+fn ask(machine: &mut dyn StateMachine, node: &dyn Answers, id: u64, data: &[u8]) {
     let mut results = Results::new(1);
-    let called = catch_panic("the query", || machine.query(&data, &mut results)).unwrap_or_else(Err);
+    let called = catch_panic("the query", || machine.query(data, &mut results)).unwrap_or_else(Err);
     let answer = results.outcomes.pop().flatten().unwrap_or_else(|| Ok(Vec::new()));
     let _ = node.answer_query(id, called.and(answer));
 }
@@ -333,12 +334,77 @@ fn ask(machine: &mut dyn StateMachine, node: &dyn Answers, MachineQuery { id, da
 enum Message {
     Attach(Box<dyn Answers>),
     Request(MachineRequest),
-    Query(u64),
+    /// Queries have been waiting since this time of their clock.
+    Queries(u64),
     Stop,
 }
 
-/// The queries that have neither started nor been cancelled, by id.
-type QueuedQueries = Mutex<HashMap<u64, MachineQuery>>;
+/// The queries that have not started. One message in the inbox stands for all of them, so that a request never waits
+/// behind their whole backlog.
+struct QueuedQueries {
+    /// The flag says whether that message is in the inbox, or is being handled.
+    turns: Mutex<(QueryTurns, bool)>,
+    inbox: Sender<Message>,
+    epoch: Instant,
+}
+
+impl QueuedQueries {
+    fn now(&self) -> u64 {
+        u64::try_from(self.epoch.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    fn locked<T>(&self, change: impl FnOnce(&mut QueryTurns, &mut bool) -> T) -> T {
+        let (turns, is_announced) = &mut *self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        change(turns, is_announced)
+    }
+
+    fn push(&self, query: MachineQuery) {
+        let was_announced = self.locked(|turns, is_announced| {
+            turns.push(query, self.now());
+            std::mem::replace(is_announced, true)
+        });
+        if !was_announced {
+            self.announce();
+        }
+    }
+
+    fn announce(&self) {
+        if self.inbox.send(Message::Queries(self.now())).is_err() {
+            self.clear();
+        }
+    }
+
+    fn clear(&self) {
+        self.locked(|turns, is_announced| (*turns, *is_announced) = Default::default());
+    }
+
+    fn next_step(&self) -> Option<QueryStep> {
+        self.locked(|turns, is_announced| {
+            let step = turns.next_step(self.now());
+            *is_announced = step.is_some();
+            step
+        })
+    }
+
+    /// Runs queries for as long as they have waited, and then lets the requests that have arrived go first.
+    fn serve(&self, machine: &mut dyn StateMachine, node: &dyn Answers, since: u64, stopping: &AtomicBool) {
+        let begun = self.now();
+        let until = begun.saturating_add(begun.saturating_sub(since));
+        while let Some(step) = self.next_step().filter(|_| !stopping.load(Ordering::SeqCst)) {
+            match step {
+                QueryStep::Skip(id) => drop(node.answer(MachineAnswer::QuerySkipped { id })),
+                QueryStep::Run(id, data) => {
+                    ask(machine, node, id, &data);
+                    let now = self.now();
+                    self.locked(|turns, _| turns.finished(now));
+                    if now >= until {
+                        return self.announce();
+                    }
+                }
+            }
+        }
+    }
+}
 
 /// Set once the thread has dropped the state machine. Unlike a join, a wait for this flag can time out.
 #[derive(Default)]
@@ -371,7 +437,7 @@ impl MachineThread {
         let (inbox, messages) = channel();
         let stopping = Arc::new(AtomicBool::new(false));
         let ended = Arc::new(Ended::default());
-        let queries = Arc::new(QueuedQueries::default());
+        let queries = Arc::new(QueuedQueries { turns: Mutex::default(), inbox: inbox.clone(), epoch: Instant::now() });
         let (stop_seen, tell, queued) = (Arc::clone(&stopping), Arc::clone(&ended), Arc::clone(&queries));
         let thread = std::thread::Builder::new()
             .name("raftify-machine".into())
@@ -406,18 +472,14 @@ impl MachineThread {
         let _ = self.inbox.send(Message::Request(request));
     }
 
-    /// Queues a query after the earlier requests. It is dropped in the same cases as a request.
+    /// Queues a query. It is dropped in the same cases as a request.
     pub fn query(&self, query: MachineQuery) {
-        let id = query.id;
-        self.queries.lock().unwrap_or_else(PoisonError::into_inner).insert(id, query);
-        if self.inbox.send(Message::Query(id)).is_err() {
-            self.cancel_query(id);
-        }
+        self.queries.push(query);
     }
 
     /// Skips a query, unless it has started.
     pub fn cancel_query(&self, id: u64) {
-        self.queries.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.queries.locked(|turns, _| turns.cancel(id));
     }
 
     /// Stops the state machine: no call begins after this, but a call in progress is not
@@ -476,17 +538,10 @@ fn run(machine: Box<dyn StateMachine>, messages: &Receiver<Message>, queries: &Q
                 None => early.push(request),
             },
             // Queries arrive only after an answer, and therefore after `attach`.
-            Message::Query(id) => {
-                let query = queries.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
-                if let (Some(node), Some(present)) = (&node, machine.as_deref_mut()) {
-                    match query {
-                        _ if stopping.load(Ordering::SeqCst) => {}
-                        Some(query) => ask(present, &**node, query),
-                        // The node counts the query until it is answered.
-                        None => drop(node.answer_query(id, Err("the query was cancelled".into()))),
-                    }
-                }
-            }
+            Message::Queries(since) => match (&node, machine.as_deref_mut()) {
+                (Some(node), Some(present)) => queries.serve(present, &**node, since, stopping),
+                _ => queries.clear(),
+            },
             Message::Stop => break,
         }
     }

@@ -182,6 +182,7 @@ class Applier:
                     if self._requests or self.scheduler.readers:
                         await self.scheduler.between()
                     continue
+                self.scheduler.rest()
                 self._wake = asyncio.get_running_loop().create_future()
                 try:
                     await self._wake
@@ -197,6 +198,7 @@ class Applier:
         finally:
             self._stopping = True
             self._error_log.end()
+            self.scheduler.rest()
             self.scheduler.let_in()
 
     async def _serve(self, request: Request) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from .._model.call_format import name_of_call
+from .query_line import NO_DEADLINE, Ticket
 
 #: Encoding a result makes several copies of it, so queries take turns at that. They hold the GIL meanwhile anyway. A
 #: result of this size keeps the turn until it has been delivered.
@@ -40,6 +41,10 @@ class Query(Struct, eq=False):
     future: asyncio.Future[Any]
     #: A copy of its caller's context variables. It runs in them on a thread and on the event loop alike.
     context: Context
+    #: If several callers share it, this becomes the ticket of the one whose turn comes first.
+    ticket: Ticket = NO_DEADLINE
+    #: Whether it has left the line for a thread.
+    is_taken: bool = False
 
     #: The lock for encoding a result, if it runs on a thread.
     _turn: threading.Lock | None = None
@@ -58,6 +63,9 @@ class Query(Struct, eq=False):
     @property
     def name(self) -> str:
         return self.method or name_of_call(self.data)
+
+    def is_waiting(self) -> bool:
+        return not (self.is_taken or self.future.done())
 
     def run(self, turn: threading.Lock | None = None) -> None:
         """Runs the query. Called on the thread."""

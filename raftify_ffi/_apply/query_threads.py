@@ -7,7 +7,7 @@ Queries are arbitrary Python code: they can take any amount of time, and cannot 
                        └─► takes longer: the event loop continues, and gets the result later
 
 Queries that arrive together are sent to one thread together, because waking a thread costs more than most
-queries do. If one of them is slow, the rest move to other threads.
+queries do. If one of them is slow, the rest move to other threads. `QueryLine` decides their order.
 
 Nothing is applied while a query runs, because it must see a consistent state. But commands wait only for a limited
 time. After that they proceed, and the query is abandoned: its caller gets an error, and although the query keeps
@@ -24,6 +24,8 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 from .._errors import Closed, Refused
@@ -31,6 +33,7 @@ from .._ffi.logs import NodeLog
 from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
 from .query import Query
+from .query_line import QueryLine, Ticket
 
 #: The advice included in messages about slow queries.
 SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
@@ -52,6 +55,25 @@ _SLOW_QUERY_S: Final = 1.0
 _MAX_THREADS: Final = 8
 #: The most queries that go to a thread together. Simple ones then finish well within `_BLOCKING_WAIT_S`.
 _MAX_BATCH_QUERIES: Final = 256
+#: A query that has run for this long no longer keeps others from using the remaining threads.
+_MAX_HOLD_UP_S: Final = 0.25
+#: The pause between slow reruns of watches, in which the event loop has the GIL to itself.
+_RERUN_PAUSE_S: Final = 0.001
+#: A batch was computing, rather than sleeping, if it used this much CPU time and its process this many cores.
+_MIN_COMPUTING_S: Final = 0.002
+_MIN_COMPUTING_CORES: Final = 0.2
+
+_ticket_of: Final = attrgetter("ticket")
+
+
+def _useful_threads(seconds: float, thread_cpu: float, process_cpu: float) -> int:
+    """Returns how many threads a backlog should use, given the wall and CPU time of a slow query.
+
+    Threads that compete for the GIL finish no more queries, but each of them slows down the event loop.
+    """
+    if thread_cpu < _MIN_COMPUTING_S or process_cpu <= _MIN_COMPUTING_CORES * seconds:
+        return _MAX_THREADS
+    return round(process_cpu / seconds) + 1
 
 
 class _Thread:
@@ -68,6 +90,8 @@ class _Thread:
         #: Whether the event loop has stopped waiting, and the query that was running at that point.
         self.is_left = False
         self.query: Query | None = None
+        #: The process's CPU time at that point, the time itself, and this thread's CPU time for its last such batch.
+        self.process_cpu = self.left_at = self.cpu = 0.0
         # Each of these is released by one side to wake the other.
         self._begin, self._done = threading.Lock(), threading.Lock()
         self._begin.acquire()
@@ -80,11 +104,14 @@ class _Thread:
             line, number = self._line, self.number
             if line is None:
                 return
+            cpu = time.thread_time()
             while True:
                 try:
                     line.popleft().run(self._turn)
                 except IndexError:
                     break
+            if self.is_left:
+                self.cpu = time.thread_time() - cpu
             self._done.release()
             # The event loop sets `is_left` before its final check of whether the batch has finished.
             if self.is_left and not self._ended(self, number):
@@ -112,7 +139,7 @@ class QueryThreads:
     def __init__(self, patience: float, postpone: Callable[[Callable[[object], None]], bool], log: NodeLog) -> None:
         #: How long commands wait for a query, in seconds.
         self._patience = patience
-        #: `Scheduler.postpone` of the store.
+        #: `Scheduler.postpone_queries` of the store.
         self._postpone = postpone
         self._log = log
         self._loop = asyncio.get_running_loop()
@@ -124,8 +151,12 @@ class QueryThreads:
         #: The abandoned queries that still occupy a thread, although they have had `patience` seconds to finish.
         self._lost: set[Query] = set()
         #: Queries waiting for a thread, and whether `_flush` is scheduled.
-        self._line: deque[Query] = deque()
+        self._line = QueryLine(Query.is_waiting)
         self._is_due = False
+        #: What limits the threads of a backlog and of reruns, and the timer that calls `_flush` once they may start.
+        self._useful_threads = _MAX_THREADS
+        self._reruns_resume_at = 0.0
+        self._resume_timer: asyncio.TimerHandle | None = None
         #: Queries that are reading the store concurrently with the event loop.
         self.reading: set[Query] = set()
         #: Resolved when `reading` becomes empty.
@@ -146,12 +177,17 @@ class QueryThreads:
 
         begun = time.monotonic()
         fast: deque[Query] = deque()
+        others = []
         for query in queries:
             last_fast = self._quick.get((query.method, query.path, query.data))
             if last_fast is not None and 0.0 <= begun - last_fast < _REPEAT_WINDOW_S:
                 fast.append(query)
-            else:
-                self._line.append(query)
+            elif not query.future.done():
+                others.append(query)
+        if others and not fast and self._start_if_idle(others):
+            return
+        if others:
+            self._enqueue(others)
 
         try:
             while fast:
@@ -161,10 +197,34 @@ class QueryThreads:
                     break
         finally:
             if fast:  # the time is up, or Ctrl-C was pressed
-                self._line += fast
+                self._enqueue(fast)
                 self._flush_soon()
         if self._line and not self._is_due:
             self._flush()
+
+    def _start_if_idle(self, queries: list[Query]) -> bool:
+        """Starts a batch that has nothing to take turns with. If it is slow, its rest joins the line."""
+        is_idle = 0 < len(self._idle) == len(self._threads) and not (self._is_due or self._line)
+        if not is_idle or len(queries) > _MAX_BATCH_QUERIES or self._encoding.locked():
+            return False
+        if self._postpone(self._flush):
+            self._is_due = True
+            return False
+
+        for query in queries:
+            query.is_taken = True
+        self._hand_over(self._idle.pop(), queries, _BLOCKING_WAIT_S)
+        return True
+
+    def _enqueue(self, queries: Iterable[Query]) -> None:
+        for ticket, group in groupby(queries, _ticket_of):
+            self._line.put(ticket, *group)
+
+    def share(self, query: Query, ticket: Ticket) -> None:
+        """Lets a query that has been passed to `run` also start in the turn of another caller."""
+        if query.is_waiting():
+            self._line.put(ticket, query)
+            self._flush_soon()
 
     def _run_on_loop(self, query: Query) -> None:
         if query.future.done():
@@ -191,8 +251,7 @@ class QueryThreads:
         """Dispatches one batch of the queued queries to a thread."""
         self._is_due = False
         line = self._line
-        while line and line[0].future.done():
-            line.popleft()
+        line.drop_ended()
         if not line:
             return
         if self._postpone(self._flush):
@@ -201,9 +260,15 @@ class QueryThreads:
         if self._encoding.locked():
             return  # they would wait for the turn anyway, and every further thread keeps the memory that it has freed
 
-        if thread := self._free_thread():
-            # While a slow query is running, every other query gets its own thread, and the event loop does not block.
-            if any(other.runs_slow_query for other in self._threads):
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
+        has_backlog = len(line) > _MAX_THREADS
+        delay = self._next_start(has_backlog) - time.monotonic()
+        if delay > 0:
+            self._resume_timer = self._loop.call_later(delay, self._flush_soon)
+        elif thread := self._free_thread():
+            # Beside a slow query, a few others each get their own thread, and the event loop does not block.
+            if not has_backlog and any(other.runs_slow_query for other in self._threads):
                 self._hand_over(thread, self._take(1), 0.0)
             else:
                 self._hand_over(thread, self._take(_MAX_BATCH_QUERIES), _BLOCKING_WAIT_S)
@@ -219,12 +284,26 @@ class QueryThreads:
             for query in self._take(len(line)):
                 query.fail(Refused(text, code="raftify.given_up", committed=False))
 
+    def _next_start(self, has_backlog: bool) -> float:
+        """Returns when the next batch may start, unless a running query ends earlier."""
+        start = 0.0 if self._line.has_calls else self._reruns_resume_at
+        if has_backlog and self._useful_threads < _MAX_THREADS:
+            running = sorted(thread.left_at for thread in self._threads if thread.query is not None)
+            if len(running) >= self._useful_threads:
+                start = max(start, running[-self._useful_threads] + _MAX_HOLD_UP_S)
+        return start
+
     def _take(self, count: int) -> list[Query]:
         """Removes up to `count` queries from the line, and returns those whose callers still wait."""
-        line = self._line
-        if len(line) > count:
+        now = time.monotonic()
+        queries = []
+        for ticket, query in self._line.take(count, now, calls_only=now < self._reruns_resume_at):
+            if query.is_waiting():
+                query.ticket, query.is_taken = ticket, True
+                queries.append(query)
+        if self._line:
             self._flush_soon()
-        return [query for _ in range(min(count, len(line))) if not (query := line.popleft()).future.done()]
+        return queries
 
     def _free_thread(self) -> _Thread | None:
         if self._idle:
@@ -240,6 +319,9 @@ class QueryThreads:
 
     def _hand_over(self, thread: _Thread, queries: list[Query], seconds: float) -> None:
         """Passes queries to the thread, and waits up to `seconds` for it to finish."""
+        if not queries:
+            self._idle.append(thread)
+            return
         line = deque(queries)
         thread.begin(line)
 
@@ -250,17 +332,25 @@ class QueryThreads:
         finally:  # also after Ctrl-C
             if not ended:
                 thread.is_left = True
+                thread.left_at, thread.process_cpu = time.monotonic(), time.process_time()
                 back = self._taken_back(line, queries[0])
                 ended = thread.has_ended()
             if ended:
                 thread.is_left = False
                 self._idle.append(thread)
+            if self._line:
+                for query in queries:
+                    if query.has_ended:
+                        self._line.charge(query.ticket, query.seconds)
+
             for query in queries:
                 if query.has_ended:
                     self._settle(query)
                 elif query not in back:
                     thread.query = query
                     self.reading.add(query)
+                    if query.ticket.is_rerun:
+                        self._reruns_resume_at = thread.left_at + _MAX_HOLD_UP_S
                     # Once its caller stops waiting for the query, commands need not wait for it either.
                     query.future.add_done_callback(partial(self._caller_left, query))
 
@@ -273,7 +363,9 @@ class QueryThreads:
         except IndexError:  # the thread has taken the last one
             pass
         if back:
-            self._line.extendleft(reversed(back))
+            for query in back:
+                query.is_taken = False
+            self._line.put_back([(query.ticket, query) for query in back], time.monotonic())
             self._flush_soon()
         return set(back)
 
@@ -291,9 +383,21 @@ class QueryThreads:
             self._lost.discard(query)
             self.reading.discard(query)
             self._settle(query)
+            self._line.charge(query.ticket, query.seconds)
+            self._adjust_limits(thread, query)
         if self._line:
             self._flush_soon()
         self._free()
+
+    def _adjust_limits(self, thread: _Thread, ended: Query) -> None:
+        now = time.monotonic()
+        if ended.ticket.is_rerun:
+            self._reruns_resume_at = now + _RERUN_PAUSE_S
+
+        seconds = now - thread.left_at
+        if min(seconds, ended.seconds) > _BLOCKING_WAIT_S:
+            process_cpu = time.process_time() - thread.process_cpu
+            self._useful_threads = _useful_threads(seconds, thread.cpu, process_cpu)
 
     def _settle(self, query: Query) -> None:
         """Resolves the future of a finished query, and records how long it took."""
@@ -374,9 +478,13 @@ class QueryThreads:
 
     def stop(self) -> None:
         """Stops the threads and stops waiting for queries. A busy thread exits when its query finishes."""
-        for query in [*self._line, *self.reading]:
+        while self._line:
+            for _, query in self._line.take(len(self._line), 0.0):
+                query.fail(self._closed())
+        for query in self.reading:
             query.fail(self._closed())
-        self._line.clear()
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
         self.reading.clear()
         self._free()
         self.end_threads()

@@ -5,6 +5,7 @@ Invariants:
 - Waiting readers run before the next method is called, so they never see a partly applied command.
 - The applier yields to the event loop after 5 ms or 1,000 entries, so that a long batch does not starve other tasks.
 - No method that changes the store starts while queries are reading it on threads.
+- After queries have delayed the applier, it gets as much time before further slow ones start.
 """
 
 from __future__ import annotations
@@ -21,6 +22,9 @@ from .query_threads import QueryThreads
 
 TURN_SECONDS: Final = 0.005
 TURN_ENTRIES: Final = 1000
+#: How long queries yield to the applier at most, and how often they check whether it has finished.
+_MAX_APPLIER_TURN_S: Final = 0.25
+_APPLIER_POLL_INTERVAL_S: Final = 0.001
 
 
 class Scheduler:
@@ -29,6 +33,8 @@ class Scheduler:
     def __init__(self) -> None:
         #: Whether a store method is suspended partway through. The store must not be read while this is set.
         self.busy = False
+        #: Whether it is only set because the next method waits for running queries.
+        self._awaits_queries = False
         #: Readers waiting for the current method to finish.
         self.readers: deque[asyncio.Future[bool]] = deque()
         #: When the current time slice began, and how many entries have been applied in it.
@@ -37,10 +43,30 @@ class Scheduler:
         #: The store's query threads, if any, and the queries currently running on them.
         self.threads: QueryThreads | None = None
         self.reading: Collection[object] = ()
+        #: Whether the applier has work, and until when that goes before queries.
+        self._is_applying = False
+        self._applier_turn_ends = 0.0
 
     def begin(self) -> None:
         """Starts a new time slice."""
         self.began, self.entries = time.monotonic(), 0
+        self._is_applying = True
+
+    def rest(self) -> None:
+        """Notes that the applier has nothing to do."""
+        self._is_applying = False
+        self._applier_turn_ends = 0.0
+
+    def queries_ran(self, since: float) -> None:
+        """Gives the applier as much time as queries have just taken, if that was well over a time slice."""
+        now = time.monotonic()
+        if self._is_applying and now - since > 2 * TURN_SECONDS:
+            self._applier_turn_ends = now + min(now - since, _MAX_APPLIER_TURN_S)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether queries wait for a store method, rather than for other queries."""
+        return self.busy and not self._awaits_queries
 
     async def between(self) -> None:
         """Runs between store methods. Wakes waiting readers, and periodically yields to the event loop."""
@@ -60,12 +86,14 @@ class Scheduler:
     async def unread(self) -> None:
         """Waits until no thread is reading the store. New readers must wait until after the next method."""
         if self.threads is not None:
-            self.busy = True
+            self.busy = self._awaits_queries = True
+            since = time.monotonic()
             try:
                 await self.threads.ended()
             finally:
-                self.busy = False
+                self.busy = self._awaits_queries = False
                 self.begin()
+                self.queries_ran(since)
 
     def postpone(self, read: Callable[[object], None]) -> bool:
         """If a store method is in progress, returns True, and calls `read` before the next one starts."""
@@ -74,6 +102,13 @@ class Scheduler:
             reader.add_done_callback(read)
             self.readers.append(reader)
         return self.busy
+
+    def postpone_queries(self, run: Callable[[object], None]) -> bool:
+        """Like `postpone`, but also waits while it is the applier's turn."""
+        if not self.busy and time.monotonic() < self._applier_turn_ends:
+            asyncio.get_running_loop().call_later(_APPLIER_POLL_INTERVAL_S, run, None)
+            return True
+        return self.postpone(run)
 
     def let_in(self) -> None:
         readers, self.readers = self.readers, deque()

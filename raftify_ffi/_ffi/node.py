@@ -31,6 +31,7 @@ _propose_in_session_row: Final = keeping_gil(lib.raftify_propose_in_session_row)
 _read: Final = keeping_gil(lib.raftify_read)
 _query: Final = keeping_gil(lib.raftify_query)
 _answer: Final = keeping_gil(lib.raftify_answer)
+_skip_query: Final = keeping_gil(lib.raftify_skip_query)
 _prepare_done: Final = keeping_gil(lib.raftify_prepare_done)
 _prepare_done_in_transaction: Final = keeping_gil(lib.raftify_prepare_done_in_transaction)
 _apply_told_packed: Final = keeping_gil(lib.raftify_apply_told_packed)
@@ -185,6 +186,10 @@ class NativeNode(Pointer):
     def answer(self, request: int, data: bytes, *, failed: bool) -> None:
         """Replies to a query with its result, or with the text of its failure."""
         self._call_keeping_gil(_answer, request, failed, data, len(data))
+
+    def skip_query(self, request: int = 0) -> None:
+        """Reports that a query has waited too long to be run. 0 stands for one that the library never saw."""
+        self._call_keeping_gil(_skip_query, request)
 
     def digest_done(self, request: int, digest: NativeDigest) -> None:
         self._call(lib.raftify_digest_done, request, digest.raw)

@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 
 from .._apply.query import Query, Work
+from .._apply.query_line import NO_DEADLINE, Ticket
 from .._apply.query_threads import SLOW_QUERY_ADVICE
 from .._bridge.reads import Barrier
-from .._errors import RaftError, RaftTimeout, plain_copy
+from .._errors import OverloadTimeout, RaftError, RaftTimeout, plain_copy
 from .._ffi.timeouts import span
 from .read import busy_store_error, damaged_store_error
 from .running import RunningNode
@@ -58,12 +60,18 @@ class QueryBatches:
                 query.fail(plain_copy(error) if isinstance(error, RaftError) else error)
             return
 
+        ticket = NO_DEADLINE
+        if limit is not None:
+            ticket = Ticket.before_deadline(time.monotonic(), barrier.submitted_at + limit)
+        for query in queries:
+            query.ticket = ticket
+
         try:
             self._run(queries)
         finally:  # also after Ctrl-C
             unfinished = [query for query in queries if not query.future.done()]
             if unfinished and limit is not None:
-                self._set_deadline(unfinished, barrier.submitted_at, limit)
+                self._set_deadline(unfinished, ticket.start_by, barrier.submitted_at, limit)
 
     def _run(self, queries: list[Query], _: object = None) -> None:
         scheduler = self._applier.scheduler
@@ -76,9 +84,17 @@ class QueryBatches:
             assert scheduler.threads is not None
             scheduler.threads.run(queries)
 
-    def _set_deadline(self, queries: list[Query], begun: float, limit: float) -> None:
+    def _set_deadline(self, queries: list[Query], start_by: float, begun: float, limit: float) -> None:
         """Starts one timer for all the queries. It keeps none of their results in memory."""
         unfinished = {query.future: query for query in queries}
+        timer: asyncio.TimerHandle
+
+        def skip_waiting() -> None:
+            nonlocal timer
+            timer = self.node.home.call_later(begun + limit - time.monotonic(), expire)
+            if not self._applier.scheduler.is_paused:
+                for query in filter(Query.is_waiting, unfinished.values()):
+                    self._skip(query)
 
         def expire() -> None:
             for query in unfinished.values():
@@ -89,9 +105,18 @@ class QueryBatches:
             if not unfinished:
                 timer.cancel()
 
-        timer = self.node.home.call_later(begun + limit - time.monotonic(), expire)
+        timer = self.node.home.call_later(start_by - time.monotonic(), skip_waiting)
         for future in unfinished:
             future.add_done_callback(finished)
+
+    def _skip(self, query: Query) -> None:
+        text = (
+            f"the cluster is overloaded: {query.name} was not run, because it waited behind other queries on "
+            f"{self.node.name} until shortly before its deadline; send fewer or cheaper queries, or retry with backoff"
+        )
+        query.fail(OverloadTimeout(text, committed=False, retryable=True))
+        with suppress(RaftError):  # the node is stopping
+            self.node.native.skip_query()
 
     def _timeout_error(self, query: Query, limit: float) -> RaftTimeout:
         if self._applier.scheduler.busy and not query.begun:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from functools import partial
 from pathlib import Path
@@ -12,6 +13,7 @@ from .._apply.applier import Applier
 from .._apply.byte_store import ByteStore
 from .._apply.faults import LocalFault
 from .._apply.queries import Queries
+from .._apply.query_line import Ticket
 from .._apply.query_threads import QueryThreads
 from .._apply.reused_stores import reset_if_reused
 from .._capacity.host import resident_memory
@@ -46,6 +48,9 @@ from .switch_check import check_until_switch
 #: The library format of a store that declares none.
 _FIRST_FORMAT: Final = 1
 _STATUS_POLL_S: Final = 0.01
+
+#: The `index` of a query's record if it has no deadline.
+_NO_WAIT_LIMIT: Final = 2**64 - 1
 
 
 class StoreHost:
@@ -150,7 +155,7 @@ class StoreHost:
 
         if self.store.queries_on_thread:
             scheduler = applier.scheduler
-            scheduler.read_on(QueryThreads(hung_program_of(self._config), scheduler.postpone, node.log))
+            scheduler.read_on(QueryThreads(hung_program_of(self._config), scheduler.postpone_queries, node.log))
         if self.machine is not None:
             self.machine.repair_index = native.repair_index
             self.machine.activation.activated_hash = partial(_activated_hash, native)
@@ -204,7 +209,9 @@ class StoreHost:
             is_watch = record.count != 0
             if is_watch and self.store.watched is not None:
                 self.store.watched.add(record.token, record.data)
-            self._queries.put(record.token, record.data, more_follow=bool(self._node.bridge.records))
+            wait = math.inf if record.index == _NO_WAIT_LIMIT else record.index / 1e6
+            ticket = Ticket.within(time.monotonic(), wait, record.term, is_rerun=is_watch)
+            self._queries.put(record.token, record.data, ticket, more_follow=bool(self._node.bridge.records))
         elif record.kind == EVENT_QUERY_CANCELLED:
             self._queries.cancel(record.token)
         elif record.kind == EVENT_SNAPSHOT:

@@ -149,3 +149,19 @@ fn the_push_form_has_a_function_for_queries_and_an_older_struct_has_none() {
         assert_eq!(rig.completion(3).status, 0);
     }
 }
+
+#[test]
+fn a_query_says_how_long_it_may_wait_and_skipping_it_reports_an_overload() {
+    let mut rig = Rig::new();
+    set(rig.config, "answers_queries", "true");
+    rig.start(null());
+    ask(&rig, 1, 0, None);
+    assert_eq!(rig.asked(RAFTIFY_EVENT_QUERY).index, u64::MAX);
+
+    ok(unsafe { raftify_query(rig.node, 2, null(), 0, 0, null(), 600_000, null_mut()) }, null_mut());
+    let asked = rig.asked(RAFTIFY_EVENT_QUERY);
+    assert!((1..=599_000_000).contains(&asked.index) && asked.term == 0);
+    ok(unsafe { raftify_skip_query(rig.node, asked.token, null_mut()) }, null_mut());
+    assert!(rig.completion(2).text().contains("is overloaded"));
+    rig.stop();
+}

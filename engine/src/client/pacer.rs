@@ -3,10 +3,12 @@
 //! A node rejects a request that it has no room for, and the client then has to send all of it again. So the client
 //! keeps a window, as TCP does. It doubles with each round trip until the first `Overloaded`, then falls to the bytes
 //! that are still in flight, and from there it grows slowly. Requests beyond the window wait in arrival order.
+//!
+//! It also limits the number of queries, so that a backlog of them leaves room for commands on the call stream.
 
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::timing::PACER_STALL_TIMEOUT;
@@ -14,6 +16,7 @@ use crate::budget::PER_CALL;
 use crate::error::{ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
+use crate::transport::protocol::methods::OPEN_CALLS;
 
 /// Requests up to this size are never delayed, so a burst cannot hold up a lock or a lease.
 const UNPACED_BYTES: usize = 1 << 10;
@@ -25,16 +28,27 @@ const FIRST_STREAMED_WINDOW_BYTES: usize = 32 << 20;
 /// The first window for larger requests. The smallest node accepts this much from one client.
 const FIRST_LARGE_WINDOW_BYTES: usize = 4 << 20;
 const MIN_WINDOW_BYTES: usize = 256 << 10;
+const MAX_QUERIES: usize = OPEN_CALLS / 4 * 3;
+
+/// Watches stay open indefinitely, and other queries may be waiting for a stale one that fetches an SQL result.
+fn is_counted(request: &Request) -> bool {
+    matches!(request, Request::Query(query) if query.seen.is_none() && !query.stale)
+}
 
 /// The windows of one client. A node accounts for streamed and larger requests separately, and so does the client.
 pub(super) struct Pacer {
     streamed: Arc<Lane>,
     large: Arc<Lane>,
+    queries: Arc<Semaphore>,
 }
 
 impl Default for Pacer {
     fn default() -> Self {
-        Pacer { streamed: Lane::new(FIRST_STREAMED_WINDOW_BYTES), large: Lane::new(FIRST_LARGE_WINDOW_BYTES) }
+        Pacer {
+            streamed: Lane::new(FIRST_STREAMED_WINDOW_BYTES),
+            large: Lane::new(FIRST_LARGE_WINDOW_BYTES),
+            queries: Arc::new(Semaphore::new(MAX_QUERIES)),
+        }
     }
 }
 
@@ -49,19 +63,27 @@ impl Pacer {
 
     /// Returns `None` if the request would have to wait.
     pub(super) fn try_send(&self, request: &Request) -> Option<InFlight> {
-        let Some((lane, bytes)) = self.lane(request) else { return Some(InFlight(None)) };
+        let place = match is_counted(request) {
+            true => Some(Arc::clone(&self.queries).try_acquire_owned().ok()?),
+            false => None,
+        };
+        let Some((lane, bytes)) = self.lane(request) else { return Some(InFlight::default().with(place)) };
         let _turn = lane.turn.try_lock().ok()?;
-        lane.take(bytes, false)
+        Some(lane.take(bytes, false)?.with(place))
     }
 
     /// Waits until the request may be sent.
     pub(super) async fn send(&self, request: &Request) -> InFlight {
-        let Some((lane, bytes)) = self.lane(request) else { return InFlight(None) };
+        let place = match is_counted(request) {
+            true => Arc::clone(&self.queries).acquire_owned().await.ok(),
+            false => None,
+        };
+        let Some((lane, bytes)) = self.lane(request) else { return InFlight::default().with(place) };
         let _turn = lane.turn.lock().await;
         let mut is_stalled = false;
         loop {
             if let Some(in_flight) = lane.take(bytes, is_stalled) {
-                return in_flight;
+                return in_flight.with(place);
             }
             is_stalled = timeout(PACER_STALL_TIMEOUT, lane.ended.notified()).await.is_err();
         }
@@ -109,14 +131,20 @@ impl Lane {
             return None;
         }
         window.in_flight = in_flight.saturating_add(bytes);
-        Some(InFlight(Some((Arc::clone(self), bytes))))
+        Some(InFlight(Some((Arc::clone(self), bytes)), None))
     }
 }
 
 /// Counts one attempt of a request against its window, until it is dropped.
-pub(super) struct InFlight(Option<(Arc<Lane>, usize)>);
+#[derive(Default)]
+pub(super) struct InFlight(Option<(Arc<Lane>, usize)>, Option<OwnedSemaphorePermit>);
 
 impl InFlight {
+    fn with(mut self, query_place: Option<OwnedSemaphorePermit>) -> Self {
+        self.1 = query_place;
+        self
+    }
+
     /// Ends the attempt, and adjusts the window to its result.
     pub(super) fn end(self, result: &Result<Reply>) {
         let Some((lane, bytes)) = &self.0 else { return };
@@ -170,6 +198,15 @@ mod tests {
             accepted.pop_front().unwrap().end(&Ok(Reply::Done));
         }
         attempts
+    }
+
+    #[test]
+    fn queries_leave_room_for_commands_on_the_stream() {
+        let (pacer, query) = (Pacer::default(), Request::Query(Default::default()));
+        let mut sent: Vec<_> = std::iter::from_fn(|| pacer.try_send(&query)).take(OPEN_CALLS).collect();
+        assert!(sent.len() < OPEN_CALLS && pacer.try_send(&command(100)).is_some());
+        sent.pop();
+        assert!(pacer.try_send(&query).is_some());
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub(crate) mod connection;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod peer;
-mod protocol;
+pub(crate) mod protocol;
 #[cfg(test)]
 mod refusal_tests;
 pub(crate) mod rpc;

@@ -13,9 +13,11 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from ..._apply.query_line import Ticket
 from ..._errors import Refused
 from ..._util.cancel_scope import CancelScope
 from ..errors import NODE_BUSY
+from .thread_turns import ThreadTurns
 
 #: With the running ones, this is well below the 64 queries that the engine accepts from one connection.
 _MAX_KEPT_QUERIES: Final = 16
@@ -36,7 +38,7 @@ class Backlog:
         self._short_until = -math.inf
         self._timer: asyncio.TimerHandle | None = None
 
-    async def acquire(self, threads: asyncio.Semaphore) -> None:
+    async def acquire(self, threads: ThreadTurns, ticket: Ticket) -> None:
         """Waits for a thread, or raises a `Refused` with the code `NODE_BUSY`."""
         if len(self._waiting) >= _MAX_KEPT_QUERIES:
             if time.monotonic() < self._short_until:
@@ -44,7 +46,7 @@ class Backlog:
             self._check_later()
         self._waiting[scope := CancelScope()] = None
         try:
-            await threads.acquire()
+            await threads.acquire(ticket)
         except asyncio.CancelledError:
             if scope.ends(asyncio.CancelledError):
                 raise _busy() from None

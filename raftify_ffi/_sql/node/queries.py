@@ -22,11 +22,12 @@ import contextlib
 import math
 import time
 from abc import ABC, abstractmethod
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
+from ..._apply.query_line import current_ticket
 from ..._errors import Refused
 from ..._util.threads import tell
 from ..._util.tracebacks import drop_tracebacks
@@ -35,6 +36,7 @@ from ..errors import sql_error, stale_snapshot
 from ..format import CANCEL_PREFIX, ID_BYTES, Fetch, RequestHeader, SessionQuery, read_fetch
 from .backlog import Backlog
 from .limits import Watchdog, WriteLimits
+from .thread_turns import ThreadTurns
 from .transfers import Transfer, cursor_lost
 from .workers import Workers
 
@@ -144,8 +146,11 @@ class Queries:
         self._watchdog = watchdog
         self._workers = workers
         self._answer_barrier = answer_barrier
-        self._threads = asyncio.Semaphore(_MAX_THREADS)
-        self._slow_threads = asyncio.Semaphore(_MAX_THREADS)
+        self._threads = ThreadTurns(_MAX_THREADS)
+        self._slow_threads = ThreadTurns(_MAX_THREADS)
+        #: The caller and SQL of queries that were stopped to start again. Further ones skip that first run, which
+        #: would waste half of an overloaded node's time.
+        self._restarted: Counter[tuple[int, str]] = Counter()
         self._backlog = Backlog(self._longest_pause)
         #: The queries whose callers have left, and whose SQL has not stopped yet.
         self._abandoned: set[asyncio.Task[bytes]] = set()
@@ -205,15 +210,24 @@ class Queries:
     async def _answer_later(self, query: SessionQuery, deadline: float) -> bytes:
         attempt = self._answer_in_transaction if query.in_transaction else self._answer_alone
         must_wait = is_cancelled = False
+        ticket = current_ticket.get()
 
         def must_stop() -> str:
             return self._stop_reason(query.id, deadline, is_cancelled) or (_MUST_WAIT if must_wait else "")
 
         @contextlib.asynccontextmanager
-        async def using(threads: asyncio.Semaphore) -> AsyncIterator[None]:
+        async def using(threads: ThreadTurns) -> AsyncIterator[None]:
             nonlocal is_cancelled
             # The clients of older releases send no header, and do not retry.
-            await (self._backlog.acquire(threads) if query.header and threads.locked() else threads.acquire())
+            if query.header and threads.locked():
+                await self._backlog.acquire(threads, ticket)
+            else:
+                await threads.acquire(ticket)
+            acquired = time.monotonic()
+
+            def release(_: object = None) -> None:
+                threads.release(ticket, time.monotonic() - acquired)
+
             try:
                 yield
             except asyncio.CancelledError:
@@ -222,26 +236,38 @@ class Queries:
             finally:
                 if is_cancelled:  # the thread stays in use until its SQL has stopped
                     self._abandoned.add(running)
-                    running.add_done_callback(partial(self._release, threads))
+                    running.add_done_callback(release)
+                    running.add_done_callback(self._forget)
                 else:
-                    threads.release()
+                    release()
 
+        kind = ticket.caller, query.sql
         async with using(self._threads):
-            running = asyncio.create_task(attempt(query, must_stop))
-            await asyncio.wait([running], timeout=_SLOW_QUERY_S)
-            if must_wait := not running.done() and self._slow_threads.locked():
-                await asyncio.wait([running])
-            if running.done() and not (must_wait and str(running.exception()) == _MUST_WAIT):
-                return running.result()
-        async with using(self._slow_threads):
-            if must_wait:
-                must_wait, running = False, asyncio.create_task(attempt(query, must_stop))
-            await asyncio.wait([running])
-            return running.result()
+            must_wait = kind in self._restarted and self._slow_threads.locked()
+            if not must_wait:
+                running = asyncio.create_task(attempt(query, must_stop))
+                await asyncio.wait([running], timeout=_SLOW_QUERY_S)
+                if must_wait := not running.done() and self._slow_threads.locked():
+                    await asyncio.wait([running])
+                if running.done() and not (must_wait and str(running.exception()) == _MUST_WAIT):
+                    return running.result()
 
-    def _release(self, threads: asyncio.Semaphore, abandoned: asyncio.Task[bytes]) -> None:
-        threads.release()
-        self._forget(abandoned)
+        with self._marked_as_restarted(kind) if must_wait else contextlib.nullcontext():
+            async with using(self._slow_threads):
+                if must_wait:
+                    must_wait, running = False, asyncio.create_task(attempt(query, must_stop))
+                await asyncio.wait([running])
+                return running.result()
+
+    @contextlib.contextmanager
+    def _marked_as_restarted(self, kind: tuple[int, str]) -> Iterator[None]:
+        self._restarted[kind] += 1
+        try:
+            yield
+        finally:
+            self._restarted[kind] -= 1
+            if not self._restarted[kind]:
+                del self._restarted[kind]
 
     def _forget(self, abandoned: asyncio.Task[bytes]) -> None:
         self._abandoned.discard(abandoned)

@@ -25,9 +25,9 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     counter: Counter[str] = Counter()
     put = Queries.put
 
-    def counted(self: Queries, token: int, data: bytes, **named: bool) -> None:
+    def counted(self: Queries, token: int, data: bytes, *ticket: object, **named: bool) -> None:
         counter[name_of_call(data)] += 1
-        put(self, token, data, **named)
+        put(self, token, data, *ticket, **named)
 
     monkeypatch.setattr(Queries, "put", counted)
     return counter

@@ -16,11 +16,13 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import InvalidConfig, Refused
+from raftify_ffi._apply.query_line import NO_DEADLINE
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._sql.commands import write_command, write_query, write_session_query
 from raftify_ffi._sql.errors import NODE_BUSY
 from raftify_ffi._sql.format import ID_BYTES, Fetch, RequestHeader, read_indexed_rows, split_batch, write_fetch
 from raftify_ffi._sql.node import backlog
+from raftify_ffi._sql.node.thread_turns import ThreadTurns
 from raftify_ffi.kit import SqliteStore
 from support.polling import TIMEOUT, until
 from support.sql.native_sql import native_sql
@@ -191,11 +193,11 @@ async def test_a_stalled_transfer_sends_back_the_newest_queries_but_none_of_an_o
             return asyncio.ensure_future(db.methods.query(query))
 
         assert split_batch(await ask(f"{NUMBERS.format(9)} SELECT i FROM n", RequestHeader(1)))[0]
-        threads = db.methods.opened.queries._threads = asyncio.Semaphore(0)
+        threads = db.methods.opened.queries._threads = ThreadTurns(0)
         kept, older, newest = (ask("SELECT 1", header) for header in (RequestHeader(MIB), None, RequestHeader(MIB)))
         with pytest.raises(Refused) as caught:
             await newest
-        threads.release()
+        threads.release(NO_DEADLINE, 0.0)
         assert caught.value.code == NODE_BUSY and await kept == await older
 
 

@@ -109,6 +109,10 @@ impl Core {
                     self.requests.command_applied(&self.local, early);
                 })
             }
+            MachineAnswer::QuerySkipped { id } => {
+                self.queries.skipped(&self.local, &mut self.requests, id);
+                Ok(())
+            }
             MachineAnswer::QueryResultDropped { id, bytes } => {
                 self.queries.result_dropped(&self.local, &self.pipeline, &mut self.requests, id, bytes);
                 Ok(())

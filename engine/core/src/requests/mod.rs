@@ -31,6 +31,8 @@ pub(super) mod propose;
 pub(super) mod queries;
 #[cfg(test)]
 mod queries_tests;
+#[cfg(test)]
+mod query_overload_tests;
 mod query_queue;
 pub(super) mod read_index;
 mod replies;

@@ -20,9 +20,9 @@ pub(super) fn overloaded(what: String) -> Result<()> {
 }
 
 impl Requests {
-    /// Checks that one more request, however small, may be pending.
+    /// Checks that one more request, however small, may be pending. Queries and watches are counted separately.
     pub(crate) fn check_pending_limit(&self, local: &Local) -> Result<()> {
-        let pending = self.pending.len().saturating_sub(self.watches.len()) as u64;
+        let pending = self.pending.len().saturating_sub(self.watches.len()).saturating_sub(self.query_count) as u64;
         if pending >= local.config.max_pending_proposals {
             return overloaded(format!(
                 "{pending} requests are pending on this node, the limit of max_pending_proposals"

@@ -18,6 +18,9 @@
 //! Clients take turns (`query_queue`). A result that does not fit its client's share of the reply budget is dropped,
 //! and the query runs again once there is room for a result of that size.
 //!
+//! A query that has waited behind others until shortly before its deadline fails with `Overloaded` (S46, queries under
+//! overload). Only the application knows when a query starts, so it is told how long each may still wait.
+//!
 //! Invariant: the number and total size of the queries outstanding in the application are bounded. A result
 //! with no waiting caller only frees capacity.
 
@@ -29,7 +32,7 @@ use super::operation::{Operation, PendingQuery};
 use super::pending::{Pending, RequestState};
 use super::propose::overloaded;
 use super::query_queue::{Admitted, QueryQueue};
-use super::Requests;
+use super::{Requests, INTERNAL_TOKEN};
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
@@ -38,17 +41,35 @@ use crate::types::budget::{limit_for, Account, Reservation, ResultKind};
 use crate::types::checksum::crc64;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::{MachineQuery, Outcome};
+use crate::types::query_line::{WaitLimit, WaitingQuery};
 use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
 use crate::types::status::Role;
 
-/// The limits on the number and total size of outstanding queries. A single query may be larger.
-const ASKED: usize = 1024;
+/// The limit on the total size of outstanding queries. A single query may be larger.
 const ASKED_BYTES: u64 = 64 << 20;
 /// How long to wait for the result of a watched query that the application has accepted, before treating it
 /// as lost.
 const LOST: Micros = 30_000_000;
 /// How long room stays reserved for a result. A slower query must not delay the queries of other clients.
 const RESERVATION_US: Micros = 1_000_000;
+const LATE_CHECK_INTERVAL: Micros = 10_000;
+
+/// Calls and the reruns of watches have separate queues and limits, so that neither can keep the other out.
+#[derive(Clone, Copy, Default)]
+enum Kind {
+    #[default]
+    Call,
+    Rerun,
+}
+
+impl Kind {
+    fn other(self) -> Self {
+        match self {
+            Kind::Call => Kind::Rerun,
+            Kind::Rerun => Kind::Call,
+        }
+    }
+}
 
 /// The callers that wait for the answer to a query.
 pub(super) enum Asker {
@@ -63,6 +84,7 @@ pub(super) enum Asker {
 /// A query that is outstanding in the application.
 pub(super) struct Asked {
     asker: Asker,
+    kind: Kind,
     /// The client whose turn it took.
     account: Account,
     is_stale: bool,
@@ -78,7 +100,15 @@ pub(super) struct Asked {
 #[derive(Default)]
 pub(crate) struct Queries {
     next_id: u64,
-    ready: QueryQueue,
+    calls: QueryQueue,
+    reruns: QueryQueue,
+    /// The kind that gets the next free bytes.
+    turn: Kind,
+    /// The requests that have become ready since the last poll.
+    arrived: Vec<u64>,
+    /// When the application last answered a query.
+    served_at: Micros,
+    next_late_check: Micros,
     /// The account of queries that name none.
     default_account: Account,
     /// Outstanding queries by number. This includes those whose callers are gone, because they still use the
@@ -108,6 +138,22 @@ fn too_large(bytes: usize) -> Error {
         "the query result is {bytes} bytes, which exceeds the limit of {MAX_ANSWER}; request less data at a time"
     );
     Error::not_done(ErrorCode::ResultLost, text).lasting()
+}
+
+fn waited_too_long(local: &Local) -> Error {
+    Error::overload_timeout(format_args!(
+        "the query was not run, because it waited on node {} behind other queries, or for room in max_reply_bytes, \
+         until shortly before its deadline; send fewer or cheaper queries, or retry with backoff",
+        local.id
+    ))
+}
+
+fn reject(local: &Local, requests: &mut Requests, request: u64) {
+    requests.complete(request, Err(waited_too_long(local)));
+}
+
+fn waiting(request: u64, pending: &Pending, now: Micros) -> WaitingQuery {
+    WaitingQuery { id: request, since: now, limit: WaitLimit::before_deadline(now, pending.time_left(now)) }
 }
 
 pub(super) fn size_of_result(answer: &Result<Reply>) -> usize {
@@ -151,7 +197,10 @@ impl Requests {
         if query.seen.is_some() {
             return self.watches.check(bytes);
         }
-        self.check_pending_limit(local)?;
+        if self.query_count as u64 >= local.config.max_pending_proposals {
+            let count = self.query_count;
+            return overloaded(format!("{count} queries are pending on this node, the limit of max_pending_proposals"));
+        }
         if self.bytes.all.saturating_add(bytes) > limit_for(bytes, local.config.max_pending_bytes) {
             return overloaded(format!(
                 "requests of {} bytes are pending on this node, and max_pending_bytes is {}",
@@ -168,20 +217,35 @@ impl Queries {
         self.bytes
     }
 
-    fn has_room(&self) -> bool {
-        self.asked.len() < ASKED && self.bytes < ASKED_BYTES
+    fn queue(&mut self, kind: Kind) -> &mut QueryQueue {
+        match kind {
+            Kind::Call => &mut self.calls,
+            Kind::Rerun => &mut self.reruns,
+        }
+    }
+
+    /// Returns the next request that may start. See [`QueryQueue::pop`].
+    fn pop(&mut self, now: Micros, mut last_size: impl FnMut(u64) -> Option<usize>) -> Option<(Kind, Admitted)> {
+        for kind in [self.turn, self.turn.other()] {
+            if let Some(admitted) = self.queue(kind).pop(now, &mut last_size) {
+                self.turn = kind.other();
+                return Some((kind, admitted));
+            }
+        }
+        None
     }
 
     fn remove(&mut self, id: u64) -> Option<Asked> {
         let asked = self.asked.remove(&id)?;
         self.bytes = self.bytes.saturating_sub(asked.bytes);
-        self.ready.finished(&asked.account, asked.is_stale);
+        self.queue(asked.kind).finished(&asked.account, asked.is_stale);
         Some(asked)
     }
 
     /// Drops ended requests if more than `limit` wait.
     pub fn forget(&mut self, limit: usize, pending: impl Fn(&u64) -> bool) {
-        self.ready.forget(limit, pending);
+        self.calls.forget(limit, &pending);
+        self.reruns.forget(limit, pending);
     }
 
     /// Returns the number of outstanding queries.
@@ -228,12 +292,51 @@ impl Queries {
         if requests.query_count == 0 {
             return false;
         }
-        let Some(Pending { operation: Operation::Query(query), state, .. }) = requests.pending.get_mut(request) else {
+        let Some(Pending { operation: Operation::Query(_), state, .. }) = requests.pending.get_mut(request) else {
             return false;
         };
         *state = RequestState::Queued;
-        self.ready.push(&query.account, query.is_stale, request);
+        self.arrived.push(request);
         true
+    }
+
+    fn queue_arrived(&mut self, requests: &Requests, now: Micros) {
+        for request in self.arrived.drain(..) {
+            if let Some(pending @ Pending { operation: Operation::Query(query), .. }) = requests.get(request) {
+                self.calls.push(&query.account, query.is_stale, waiting(request, pending, now));
+            }
+        }
+    }
+
+    /// Fails the queued queries that would have too little time left to run.
+    fn reject_late(&mut self, local: &Local, requests: &mut Requests) {
+        if local.now < self.next_late_check {
+            return;
+        }
+        self.next_late_check = local.now.saturating_add(LATE_CHECK_INTERVAL);
+
+        let mut late = Vec::new();
+        self.calls.retain(|query| {
+            let is_late = query.is_late(local.now, self.served_at);
+            if is_late {
+                late.push(query.id);
+            }
+            !is_late
+        });
+        for request in late {
+            reject(local, requests, request);
+        }
+    }
+
+    /// Handles a query that the application has not run.
+    pub(crate) fn skipped(&mut self, local: &Local, requests: &mut Requests, id: u64) {
+        match self.remove(id).map(|asked| asked.asker) {
+            Some(Asker::Request(request)) => reject(local, requests, request),
+            Some(Asker::Watchers(query)) => requests.watches.result_dropped(&query, id, 0),
+            // The application has told its own caller, so this only counts in the status.
+            None if id == 0 => requests.answer(INTERNAL_TOKEN, Err(waited_too_long(local))),
+            Some(Asker::Gone) | None => {}
+        }
     }
 
     /// Passes ready queries to the application, up to the limits.
@@ -246,18 +349,23 @@ impl Queries {
         follows_log: bool,
     ) {
         let (applied, at) = (pipeline.applied_index(), local.now);
+        self.queue_arrived(requests, at);
+        self.reject_late(local, requests);
+
         let Requests { pending, watches, .. } = requests;
         if follows_log && local.failed.is_none() {
-            watches.poll(applied, at, &mut self.ready);
+            watches.poll(applied, at, &mut self.reruns);
         }
-        self.ready.begin_round();
-        while self.has_room() {
+        self.calls.begin_round();
+        self.reruns.begin_round();
+        while self.bytes < ASKED_BYTES {
             let last_size = |request| match &pending.get(request)?.operation {
                 Operation::Query(query) => Some(query.last_size),
                 Operation::Watch(query) => watches.needs_run(query, request, applied, at),
                 _ => None,
             };
-            let Some(Admitted { request, account, is_stale, reservation }) = self.ready.pop(last_size) else { return };
+            let Some((kind, admitted)) = self.pop(at, last_size) else { return };
+            let Admitted { request, start_within, account, is_stale, reservation } = admitted;
             let id = self.next_id.saturating_add(1);
             let (asker, data) = match pending.get_mut(request) {
                 Some(Pending { operation: Operation::Query(query), state, .. }) => {
@@ -272,8 +380,9 @@ impl Queries {
             };
             let (bytes, changes) = (data.len() as u64, watches.changes);
             (self.next_id, self.bytes) = (id, self.bytes.saturating_add(bytes));
-            out.queries.push(MachineQuery { id, data, is_watched: matches!(asker, Asker::Watchers(_)) });
-            self.asked.insert(id, Asked { asker, account, is_stale, reservation, bytes, at, applied, changes });
+            let is_watched = matches!(kind, Kind::Rerun);
+            out.queries.push(MachineQuery { id, data, is_watched, caller: account.id(), start_within });
+            self.asked.insert(id, Asked { asker, kind, account, is_stale, reservation, bytes, at, applied, changes });
         }
     }
 
@@ -286,12 +395,13 @@ impl Queries {
         answer: Result<Reply>,
     ) {
         let Some(asked) = self.remove(id) else { return };
+        self.served_at = local.now;
         let size = size_of_result(&answer);
         asked.account.observe(size);
         match &asked.asker {
             Asker::Request(request) => match charged(&asked.account, answer) {
                 Some(answer) => requests.complete(*request, answer),
-                None => self.run_again(requests, *request, size),
+                None => self.run_again(local, requests, *request, size),
             },
             Asker::Watchers(query) => requests.tell_watchers(local, pipeline, query, id, &asked, answer),
             Asker::Gone => {}
@@ -313,16 +423,18 @@ impl Queries {
         let Some(asked) = self.remove(id) else { return };
         asked.account.observe(size);
         match &asked.asker {
-            Asker::Request(request) => self.run_again(requests, *request, size),
+            Asker::Request(request) => self.run_again(local, requests, *request, size),
             Asker::Watchers(query) => requests.watches.result_dropped(query, id, size),
             Asker::Gone => {}
         }
     }
 
-    fn run_again(&mut self, requests: &mut Requests, request: u64, size: usize) {
-        if let Some(Pending { operation: Operation::Query(query), state, .. }) = requests.pending.get_mut(request) {
+    fn run_again(&mut self, local: &Local, requests: &mut Requests, request: u64, size: usize) {
+        let Some(pending) = requests.pending.get_mut(request) else { return };
+        let waiting = waiting(request, pending, local.now);
+        if let Pending { operation: Operation::Query(query), state, .. } = pending {
             (*state, query.last_size) = (RequestState::Queued, size);
-            self.ready.push_front(&query.account, query.is_stale, request);
+            self.calls.push_front(&query.account, query.is_stale, waiting);
         }
     }
 

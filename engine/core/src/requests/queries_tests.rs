@@ -75,7 +75,10 @@ fn a_query_sees_what_was_acknowledged_before_it() {
     assert_eq!(serve(&mut core).queries, [], "the command is with the state machine");
     core.machine_answer(MachineAnswer::Applied { id: applies[0], outcomes: Vec::new() });
     let queries = serve(&mut core).queries;
-    assert_eq!(queries, [MachineQuery { id: 1, data: "total".into(), is_watched: false }]);
+    assert_eq!(
+        queries,
+        [MachineQuery { id: 1, data: "total".into(), is_watched: false, caller: 0, start_within: None }]
+    );
     core.query_answered(1, Ok(b"5".to_vec()));
     core.query_answered(1, Ok(b"6".to_vec()));
     let told = serve(&mut core).told;

@@ -40,6 +40,7 @@ use crate::clock::Micros;
 use crate::local::Local;
 use crate::types::budget::Account;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::query_line::{WaitLimit, WaitingQuery};
 use crate::types::request::{Reply, Token};
 
 /// The minimum interval between two results for a query's watchers, and the maximum pause between two scans.
@@ -332,7 +333,11 @@ impl Watches {
             for (request, watcher) in &mut watched.watchers {
                 if watcher.queued.is_none() && watcher.is_due(applied, current) {
                     (watcher.queued, has_queued) = (Some(now), true);
-                    queue.push(&watcher.account, false, *request);
+                    queue.push(
+                        &watcher.account,
+                        false,
+                        WaitingQuery { id: *request, since: now, limit: WaitLimit::NONE },
+                    );
                 }
             }
             return has_queued;

@@ -300,13 +300,13 @@ fn a_change_right_after_a_watch_has_started_is_delivered_without_a_pause() {
 #[test]
 fn a_query_that_nobody_watched_for_a_moment_is_asked_again() {
     let mut core = asked_leader();
-    // The program has as many queries as it may have.
+    // The program has as many watched queries as it may have.
     for token in 1000..2024 {
-        core.submit(token, Request::Query(Query { data: "slow".into(), ..Query::default() }), None);
+        core.submit(token, watch_key(token, ""), None);
     }
     let slow = serve(&mut core).queries;
     core.submit(1, watch("0", 0), None);
-    assert_eq!(serve(&mut core).queries, []);
+    assert_eq!(pass(&mut core, 100, "?"), 0);
     core.forget_calls(&HashSet::from([1]));
     for query in slow {
         core.query_answered(query.id, Ok("".into()));

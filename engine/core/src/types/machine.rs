@@ -160,6 +160,10 @@ pub struct MachineQuery {
     /// Whether callers are waiting for the result to change. The application may invalidate the result by
     /// this id ([`MachineAnswer::Applied`]).
     pub is_watched: bool,
+    /// Identifies the client's connection, so that callers can take turns. It is 0 for this node's application.
+    pub caller: u64,
+    /// How many microseconds it may wait behind other queries. After that, answer [`MachineAnswer::QuerySkipped`].
+    pub start_within: Option<u64>,
 }
 
 /// The outcome of a command: the bytes for the proposer, or the exception that it raised (type name
@@ -206,6 +210,11 @@ pub enum MachineAnswer {
         id: u64,
         index: u64,
         result: EarlyResult,
+    },
+    /// This query was not run, because it waited too long behind others or was cancelled. The id 0 stands for a query
+    /// of the application's own, which the core never saw.
+    QuerySkipped {
+        id: u64,
     },
     /// The reply budget had no room for the result of this query.
     QueryResultDropped {

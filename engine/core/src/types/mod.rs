@@ -23,6 +23,8 @@ pub mod machine_version;
 pub mod member_report;
 pub mod prepare;
 pub mod protobuf_fields;
+pub mod query_line;
+pub mod query_turns;
 pub mod raft_message;
 pub(crate) mod rejection;
 pub mod request;

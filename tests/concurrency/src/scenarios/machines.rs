@@ -99,7 +99,8 @@ impl Answers for Answered {
             | MachineAnswer::Digested { id, .. }
             | MachineAnswer::Failed { id, .. } => self.note(id),
             MachineAnswer::EarlyResult { .. }
-            | MachineAnswer::QueryResultDropped { .. }
+            | MachineAnswer::QuerySkipped { .. }
+| MachineAnswer::QueryResultDropped { .. }
             | MachineAnswer::Wake
             | MachineAnswer::StateSize(_) => Ok(()),
         }

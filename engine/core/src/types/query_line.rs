@@ -1,0 +1,99 @@
+//! The order of one caller's waiting queries, and how long each may wait (S46, queries under overload).
+
+use std::collections::VecDeque;
+
+use crate::clock::Micros;
+
+/// A query keeps this part of its time for running. With what a client keeps for the reply, that is at most a quarter.
+const RUN_SHARE: u64 = 6;
+const MAX_RUN_MARGIN: Micros = 1_000_000;
+
+/// How long a query may wait for its turn. Both times are `Micros::MAX` without a deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WaitLimit {
+    /// From then on, its caller's newer queries go first. Otherwise every query of an overload would start at its last
+    /// moment, and the slower ones would all finish too late.
+    yields_at: Micros,
+    start_by: Micros,
+}
+
+impl WaitLimit {
+    pub const NONE: Self = WaitLimit { yields_at: Micros::MAX, start_by: Micros::MAX };
+
+    /// Returns the limit of a query that must start within `wait`.
+    pub fn within(now: Micros, wait: Option<Micros>) -> Self {
+        let Some(wait) = wait else { return Self::NONE };
+        WaitLimit { yields_at: now.saturating_add(wait / 2), start_by: now.saturating_add(wait) }
+    }
+
+    /// Returns the limit of a query whose caller gives up after `time_left`.
+    pub fn before_deadline(now: Micros, time_left: Option<Micros>) -> Self {
+        Self::within(now, time_left.map(|left| left.saturating_sub((left / RUN_SHARE).min(MAX_RUN_MARGIN))))
+    }
+
+    pub fn wait_left(&self, now: Micros) -> Option<Micros> {
+        (self.start_by < Micros::MAX).then(|| self.start_by.saturating_sub(now))
+    }
+
+    pub fn is_over(&self, now: Micros) -> bool {
+        self.start_by <= now
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct WaitingQuery {
+    pub id: u64,
+    pub since: Micros,
+    pub limit: WaitLimit,
+}
+
+impl WaitingQuery {
+    /// Whether it has used up its time behind other queries. `served_at` is when the last of those ended. A state
+    /// machine that has served none meanwhile is paused, which is no overload.
+    pub fn is_late(&self, now: Micros, served_at: Micros) -> bool {
+        self.limit.is_over(now) && served_at > self.since
+    }
+}
+
+/// One caller's waiting queries, oldest first, except that those that have yielded come last.
+#[derive(Default)]
+pub struct QueryLine {
+    recent: VecDeque<WaitingQuery>,
+    yielded: VecDeque<WaitingQuery>,
+}
+
+impl QueryLine {
+    pub fn len(&self) -> usize {
+        self.recent.len().saturating_add(self.yielded.len())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn push(&mut self, query: WaitingQuery) {
+        self.recent.push_back(query);
+    }
+
+    pub fn push_front(&mut self, query: WaitingQuery) {
+        self.recent.push_front(query);
+    }
+
+    /// Returns the query that [`Self::pop`] would remove.
+    pub fn peek(&mut self, now: Micros) -> Option<WaitingQuery> {
+        while self.recent.front().is_some_and(|query| query.limit.yields_at <= now) {
+            self.yielded.extend(self.recent.pop_front());
+        }
+        self.recent.front().or(self.yielded.front()).copied()
+    }
+
+    pub fn pop(&mut self, now: Micros) -> Option<WaitingQuery> {
+        self.peek(now)?;
+        self.recent.pop_front().or_else(|| self.yielded.pop_front())
+    }
+
+    pub fn retain(&mut self, mut keep: impl FnMut(&WaitingQuery) -> bool) {
+        self.yielded.retain(&mut keep);
+        self.recent.retain(keep);
+    }
+}

@@ -1,0 +1,118 @@
+//! Chooses the next query for a state machine that runs one at a time (S46, queries under overload).
+//!
+//! Callers take turns by time, so cheap queries pass expensive ones. The reruns of all watches together count as one
+//! caller with shorter turns.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use super::machine::MachineQuery;
+use super::query_line::{QueryLine, WaitLimit, WaitingQuery};
+use crate::clock::Micros;
+
+/// The length of a turn. A caller whose query takes longer misses further turns, but no more than `MAX_DEBT` is worth.
+const TURN: Micros = 1000;
+const MAX_DEBT: Micros = 1_000_000;
+/// The time of a rerun counts this many times.
+const RERUN_WEIGHT: u64 = 4;
+const LATE_CHECK_INTERVAL: Micros = 10_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Owner {
+    Caller(u64),
+    Watches,
+}
+
+#[derive(Default)]
+struct Lane {
+    line: QueryLine,
+    /// The time that its queries have taken, less that of its past turns.
+    debt: Micros,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum QueryStep {
+    /// Run this query, and then call [`QueryTurns::finished`].
+    Run(u64, Bytes),
+    /// Skip this query, because it is late or was cancelled.
+    Skip(u64),
+}
+
+#[derive(Default)]
+pub struct QueryTurns {
+    /// The queries that have neither started nor been cancelled.
+    data: BTreeMap<u64, Bytes>,
+    lanes: BTreeMap<Owner, Lane>,
+    /// The keys of `lanes`. The first has the turn.
+    turns: VecDeque<Owner>,
+    skipped: Vec<u64>,
+    next_late_check: Micros,
+    started_at: Micros,
+    served_at: Micros,
+}
+
+impl QueryTurns {
+    pub fn push(&mut self, query: MachineQuery, now: Micros) {
+        let owner = if query.is_watched { Owner::Watches } else { Owner::Caller(query.caller) };
+        let lane = self.lanes.entry(owner).or_insert_with(|| {
+            self.turns.push_back(owner);
+            Lane::default()
+        });
+        lane.line.push(WaitingQuery { id: query.id, since: now, limit: WaitLimit::within(now, query.start_within) });
+        self.data.insert(query.id, query.data);
+    }
+
+    pub fn cancel(&mut self, id: u64) {
+        self.data.remove(&id);
+    }
+
+    /// Returns what to do next. Every query appears in exactly one step.
+    pub fn next_step(&mut self, now: Micros) -> Option<QueryStep> {
+        if now >= self.next_late_check {
+            self.next_late_check = now.saturating_add(LATE_CHECK_INTERVAL);
+            self.skip_late(now);
+        }
+        if let Some(id) = self.skipped.pop() {
+            return Some(QueryStep::Skip(id));
+        }
+
+        loop {
+            let owner = *self.turns.front()?;
+            let lane = self.lanes.get_mut(&owner)?;
+            if lane.debt >= TURN {
+                lane.debt = lane.debt.saturating_sub(TURN);
+                self.turns.rotate_left(1);
+            } else if let Some(WaitingQuery { id, .. }) = lane.line.pop(now) {
+                self.started_at = now;
+                return Some(self.data.remove(&id).map_or(QueryStep::Skip(id), |data| QueryStep::Run(id, data)));
+            } else {
+                self.lanes.remove(&owner);
+                self.turns.pop_front();
+            }
+        }
+    }
+
+    /// Charges the query that has just run to its caller.
+    pub fn finished(&mut self, now: Micros) {
+        self.served_at = now;
+        let Some(owner) = self.turns.front() else { return };
+        let Some(lane) = self.lanes.get_mut(owner) else { return };
+        let weight = if *owner == Owner::Watches { RERUN_WEIGHT } else { 1 };
+        let cost = now.saturating_sub(self.started_at).max(1).saturating_mul(weight);
+        lane.debt = lane.debt.saturating_add(cost).min(MAX_DEBT);
+    }
+
+    fn skip_late(&mut self, now: Micros) {
+        for lane in self.lanes.values_mut() {
+            lane.line.retain(|query| {
+                let is_late = query.is_late(now, self.served_at);
+                if is_late {
+                    self.data.remove(&query.id);
+                    self.skipped.push(query.id);
+                }
+                !is_late
+            });
+        }
+    }
+}
