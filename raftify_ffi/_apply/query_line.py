@@ -2,7 +2,7 @@
 
 - The caller whose queries have recently taken the least time goes first.
 - Calls go before the reruns of watches, which still get a fifth of the time while both wait.
-- One caller's queries keep their order. But those that have used half of their wait yield to newer
+- One caller's queries keep their order. But one that has used half of its wait yields to newer
   ones, so that under overload a query starts with enough time left to finish.
 """
 
@@ -31,7 +31,7 @@ _MAX_RUN_MARGIN_S: Final = 1.0
 
 
 class Ticket(Struct, frozen=True, gc=False):
-    """Whom a query is for, and how long it may wait. Times are those of `time.monotonic()`."""
+    """A query's caller, and how long it may wait. Times are from `time.monotonic()`."""
 
     #: A client's connection, or 0 for the node's own process.
     caller: int = 0

@@ -55,7 +55,7 @@ impl WaitingQuery {
     }
 }
 
-/// One caller's waiting queries, oldest first, except that those that have yielded come last.
+/// One caller's waiting queries, oldest first. Queries that have yielded come last.
 #[derive(Default)]
 pub struct QueryLine {
     recent: VecDeque<WaitingQuery>,
