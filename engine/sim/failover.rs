@@ -101,6 +101,27 @@ fn s31_a_silent_death_takes_the_election_timeout() {
     }
 }
 
+/// All voters draw the same timeout, and messages take most of a tick, so their campaigns overlap.
+#[test]
+fn s31_concurrent_campaigns_after_a_silent_leader_cost_no_second_timeout() {
+    for (seed, nodes) in (0..90).zip([3, 4, 5].into_iter().cycle()) {
+        let mut profile = Profile { resets: 0.0, ..profile(nodes) };
+        profile.config.max_election_tick = profile.config.election_tick + 1;
+        let (mut world, leader) = running(seed, profile);
+        let term = world.term(leader);
+        world.profile.delay = (TICK / 2, TICK);
+        world.crash(leader, false, 3 * ELECTION_TIMEOUT);
+
+        let is_replaced = world.run_until_so(ELECTION_TIMEOUT * 9 / 5, |w| w.leader().is_some());
+        assert!(is_replaced, "seed {seed}{}", world.describe());
+        if nodes == 3 {
+            assert_eq!(world.term(world.leader().unwrap()), term + 1, "seed {seed}: the vote was split");
+        }
+        world.calm();
+        finish(&mut world);
+    }
+}
+
 #[test]
 fn s31_a_forward_to_a_silent_leader_ends_once_its_successor_commits() {
     for seed in 0..10 {

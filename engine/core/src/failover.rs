@@ -9,12 +9,15 @@
 //!
 //! A refusal does not prove that the leader is dead, so it decides only *when* an ordinary election starts. The
 //! election timer keeps running throughout, and takes over if these campaigns fail.
+//!
+//! After a silent leader, the election timer starts the first campaign. From then on the same order applies, so that
+//! concurrent candidates do not split the vote and cost another timeout.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use raft::eraftpb::Message;
-use raft::INVALID_ID;
+use raft::{StateRole, INVALID_ID};
 
 use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
@@ -23,12 +26,15 @@ use crate::peers::table::PeerTable;
 use crate::replication::pending_writes::PendingWrites;
 use crate::types::cluster::NodeId;
 
-/// How many voters get their turn to campaign within one round. The first round lasts one tick.
+/// How many voters get their turn to campaign within one round. After a refusal, the first round lasts one tick.
 const TURNS_PER_ROUND: u64 = 20;
+/// After a silent leader, the first round is the election timeout divided by this. The network or the machines may be
+/// slow then, and a second campaign would abort the first.
+const ROUNDS_PER_TIMEOUT: u64 = 3;
 
 #[derive(Default)]
 pub(crate) struct Failover {
-    /// Set from the leader's refusal until a leader is known, for one election timeout at most.
+    /// Set from the leader's refusal or timeout until a leader is known, for one election timeout at most.
     schedule: Option<Schedule>,
     /// The latest pre-vote request of each voter that arrived during the lease, and when. The voters notice a
     /// death at slightly different times, so the first candidate often asks too early.
@@ -48,6 +54,11 @@ struct Schedule {
 }
 
 impl Schedule {
+    fn new(local: &Local, consensus: &Consensus, rank: u64, round: Micros) -> Self {
+        let end = local.now.saturating_add(micros(local.config.election_timeout()));
+        Schedule { rank, round, next_campaign: local.now, end, term: consensus.term() }
+    }
+
     fn take_turn_after(&mut self, start: Micros) {
         self.next_campaign = start.saturating_add((self.round / TURNS_PER_ROUND).saturating_mul(self.rank));
     }
@@ -87,13 +98,8 @@ impl Failover {
     ) {
         let (leader, now, tick) = (consensus.leader_id(), local.now, micros(local.config.tick_interval));
         consensus.forget_leader();
-        let mut schedule = Schedule {
-            rank: rank_after(local, peers, campaigns_last, leader),
-            round: tick,
-            next_campaign: now,
-            end: now.saturating_add(micros(local.config.election_timeout())),
-            term: consensus.term(),
-        };
+        let rank = rank_after(local, peers, campaigns_last, leader);
+        let mut schedule = Schedule::new(local, consensus, rank, tick);
         schedule.take_turn_after(now);
         self.schedule = Some(schedule);
         for (from, (arrived, request)) in std::mem::take(&mut self.early_requests) {
@@ -101,6 +107,27 @@ impl Failover {
                 self.step_pre_vote(local, consensus, request);
             }
         }
+    }
+
+    /// Schedules further campaigns if the election timer has just given up `leader`.
+    pub(crate) fn note_timeout(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        campaigns_last: bool,
+        leader: NodeId,
+    ) {
+        let has_timed_out = leader != INVALID_ID && consensus.role() == StateRole::PreCandidate;
+        if !has_timed_out || !local.config.check_quorum {
+            return;
+        }
+        let rank = rank_after(local, peers, campaigns_last, leader);
+        let round = micros(local.config.election_timeout()) / ROUNDS_PER_TIMEOUT;
+        let mut schedule = Schedule::new(local, consensus, rank, round);
+        schedule.wait_one_round(local.now);
+        schedule.round = round.saturating_mul(2);
+        self.schedule = Some(schedule);
     }
 
     /// Passes a pre-vote request to raft. If raft grants it, this node gives that candidate time to win.

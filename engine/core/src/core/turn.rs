@@ -49,7 +49,9 @@ impl Core {
             self.consensus.become_follower();
         }
         if self.may_tick() {
-            self.consensus.tick(&self.local.config, self.campaigns_last(), &mut self.rng);
+            let (leader, campaigns_last) = (self.consensus.leader_id(), self.campaigns_last());
+            self.consensus.tick(&self.local.config, campaigns_last, &mut self.rng);
+            self.failover.note_timeout(&self.local, &self.consensus, &self.peers, campaigns_last, leader);
         }
         self.disk.mark_stale();
         // The running command's temporary files may be what makes the leader short, and would do so on the next one too.
