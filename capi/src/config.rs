@@ -153,6 +153,8 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   store_notice                  -          reported as the status's "store_notice"; can be changed
 ///   store_alarm                   -          reported as the status's "store_alarm"; can be changed
 ///   shares                        -          JSON rows for the status's "shares"; can be changed
+///   election_timeout              -          election_tick in seconds; alone, it also sets the tick
+///   heartbeat_interval            -          heartbeat_tick in seconds
 ///   election_tick                 10         ticks without a leader before an election
 ///   heartbeat_tick                2          ticks between heartbeats
 ///   min_election_tick             0          lower bound of the election timeout; 0: election_tick

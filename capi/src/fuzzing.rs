@@ -140,6 +140,8 @@ mod tests {
         "verify_results",
         "terminate_on_remove",
         "tick_interval",
+        "election_timeout",
+        "heartbeat_interval",
         "election_tick",
         "heartbeat_tick",
         "min_election_tick",

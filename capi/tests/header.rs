@@ -124,10 +124,13 @@ fn the_header_lists_each_setting_with_its_default() {
             ("applied_index" | "leader_timeout" | "connect_to", "-") | ("log_level", "info") | ("session", "false") => {
                 continue
             }
+            ("election_timeout" | "heartbeat_interval", "-") => continue,
             (_, "-") => config.set(name, "").unwrap(),
             _ => config.set(name, default).unwrap(),
         }
-        config.explicit_limits.clear(); // it records which settings were given, and not their values
+        // These record which settings were given.
+        config.explicit_limits.clear();
+        config.given_timing = Default::default();
         assert_eq!(config, defaults, "{name} is not {default} by default");
     }
 }

@@ -93,7 +93,8 @@ class Config:
         tls: The node's certificates. Without them, connections are not encrypted, and anyone who can reach the
             node's port can read and change everything.
         raft_config: Election timing and other Raft protocol options.
-        tick_interval: The length of a tick, the unit of time in `RaftConfig`.
+        tick_interval: The length of a tick, the unit of time in `RaftConfig`. A short `election_timeout` lowers the
+            default.
         request_timeout: The default deadline of a call.
         conf_change_request_timeout: The default deadline of membership changes and leadership transfers.
         drain_timeout: How long a leader waits for the open SQL transaction before it stops or transfers leadership.
@@ -298,7 +299,7 @@ class Config:
             if getattr(self, name) is not None
         }
         certificates = self.tls.settings() if self.tls is not None else {}
-        return {**given, **certificates, **self.raft_config.settings(given.get("tick_interval") or 0.1)}
+        return {**given, **certificates, **self.raft_config.settings(self.tick_interval)}
 
     def changes_to(self, other: Config) -> dict[str, str]:
         """Returns the settings that differ in `other`, formatted for the engine. Raises `InvalidConfig` if one of them
@@ -382,13 +383,21 @@ class Config:
 
 
 def _election_timeout(config: Config) -> float:
-    ticks: int = config.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
-    return ticks * config.tick_interval
+    settings = config.settings()
+    ticks = settings.get("election_tick", _DEFAULT_ELECTION_TICKS)
+    return float(settings.get("election_timeout", ticks * config.tick_interval))
 
 
 def hung_program_of(config: Config) -> float:
-    """Returns `hung_program`, or its default: three election timeouts."""
-    return 3 * _election_timeout(config) if config.hung_program is None else config.hung_program
+    """Returns `hung_program`, or the engine's default for it."""
+    if config.hung_program is not None:
+        return config.hung_program
+
+    raft, default_tick = config.raft_config, _or_default("tick_interval", None)
+    counts = (raft.election_tick, raft.heartbeat_tick, raft.min_election_tick, raft.max_election_tick)
+    is_in_ticks = any(counts) or config.tick_interval != default_tick
+    least = 0.0 if is_in_ticks else _DEFAULT_ELECTION_TICKS * float(default_tick)
+    return 3 * max(_election_timeout(config), least)
 
 
 def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:

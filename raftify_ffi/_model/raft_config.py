@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import math
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -27,8 +26,10 @@ class ReadOnlyOption(enum.IntEnum):
 
 #: The options that exist only for compatibility with raftify-py.
 LEGACY_OPTIONS: Final = ("applied", "skip_bcast_commit", "batch_append", "omit_heartbeat_log")
+#: The options in seconds, which the engine converts to ticks.
+_DURATIONS: Final = ("election_timeout", "heartbeat_interval")
 #: The options that `RaftConfig` converts, checks or ignores, instead of passing them to the engine.
-_PYTHON_ONLY_OPTIONS: Final = ("election_timeout", "heartbeat_interval", "read_only_option", "id", *LEGACY_OPTIONS)
+_PYTHON_ONLY_OPTIONS: Final = (*_DURATIONS, "read_only_option", "id", *LEGACY_OPTIONS)
 
 
 @dataclass(frozen=True)
@@ -71,7 +72,8 @@ class RaftConfig:
     #: The maximum size of one batch of entries passed to the store, in bytes.
     max_committed_size_per_ready: Size | None = None
     omit_heartbeat_log: bool = True
-    #: An alternative to `election_tick`, as a duration.
+    #: How long a leader may be silent before it is replaced: `election_tick` as a duration. If nothing is set in
+    #: ticks, a timeout below the default of 1 second also shortens the tick and the heartbeat.
     election_timeout: Duration | None = None
     #: An alternative to `heartbeat_tick`, as a duration.
     heartbeat_interval: Duration | None = None
@@ -95,14 +97,14 @@ class RaftConfig:
             raise invalid("read_only_option", self.read_only_option, "can return stale data; use ReadOnlyOption.SAFE")
         if self.election_timeout is None and self.heartbeat_interval is None:
             # Only `Config` knows the tick interval and the size of the largest proposal, so it checks what depends on them.
-            NativeConfig({**self.settings(tick_interval=0.1), "max_proposal_size": 1})
+            NativeConfig({**self.settings(), "max_proposal_size": 1})
 
-    def settings(self, tick_interval: float) -> dict[str, Any]:
-        """Returns the options that were given, under the engine's names for them."""
+    def settings(self, tick_interval: float = 0.1) -> dict[str, Any]:
+        """Returns the options that were given, under the engine's names for them. `tick_interval` is ignored."""
         given = {name: getattr(self, name) for name in _OPTIONS if getattr(self, name) is not None}
-        for name, in_seconds in (("election_tick", self.election_timeout), ("heartbeat_tick", self.heartbeat_interval)):
-            if in_seconds is not None:
-                given[name] = max(1, math.ceil(round(to_seconds(in_seconds) / tick_interval, 6)))
+        for name in _DURATIONS:
+            if (duration := getattr(self, name)) is not None:
+                given[name] = to_seconds(duration)
         return given
 
     def validate(self) -> None:

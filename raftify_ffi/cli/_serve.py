@@ -122,6 +122,11 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     help="With --sql: how long a leader waits for the open transaction before it stops or transfers leadership.  [default: 5]",
 )
 @_option(
+    "--election-timeout",
+    type=Seconds(min=0),
+    help="How long a leader may be silent before it is replaced. Use the same value on all nodes.  [default: 1]",
+)
+@_option(
     "--http",
     metavar="HOST:PORT",
     help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
@@ -152,6 +157,7 @@ def _serve(
     on_connect: str | None,
     extensions: tuple[str, ...],
     drain_timeout: float | None,
+    election_timeout: float | None,
     http: str | None,
     log_level: str,
     log_format: str,
@@ -201,6 +207,9 @@ def _serve(
             config.log_dir = log_dir
         if drain_timeout is not None:
             config.drain_timeout = drain_timeout
+        if election_timeout is not None:
+            config.raft_config = replace(config.raft_config, election_timeout=election_timeout, election_tick=None)
+            config.validate()
         config.tls = _cluster.chosen_tls(config.tls)
         check_variables(context, has_tls=config.tls is not None)
         if not peers and not config.initial_peers:

@@ -78,7 +78,7 @@ class RaftConfig(_raft_config.RaftConfig):
         super().__post_init__()
         _set(self, "read_only_option", ReadOnlyOption.Safe if given is None else given)
 
-    def settings(self, tick_interval: float) -> dict[str, Any]:
+    def settings(self, tick_interval: float = 0.1) -> dict[str, Any]:
         given = super().settings(tick_interval)
         if given.get("max_size_per_msg") == 0:
             del given["max_size_per_msg"]

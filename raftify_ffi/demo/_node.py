@@ -21,7 +21,7 @@ from msgspec import Meta
 from raftify_ffi import Config, Raft, RaftConfig, Replicated, command
 
 #: A follower waits at least this many seconds for the leader before it starts an election.
-ELECTION_TIMEOUT_S: Final = 0.5
+ELECTION_TIMEOUT_S: Final = 0.2
 #: The interval between status reports, in seconds.
 REPORT_INTERVAL_S: Final = 0.1
 
@@ -52,9 +52,8 @@ async def serve(node_id: int, addr: str, listen_addr: str, founders: dict[int, s
     config = Config(
         log_dir=".",
         listen_addr=listen_addr,
-        # Faster elections than the default. These timeouts only suit a LAN or a single machine.
-        tick_interval=0.05,
-        raft_config=RaftConfig(election_timeout=ELECTION_TIMEOUT_S, heartbeat_interval=0.1),
+        # Faster elections than the default. This timeout only suits a LAN or a single machine.
+        raft_config=RaftConfig(election_timeout=ELECTION_TIMEOUT_S),
         hung_write=5.0,
         # Keep the log short. A node that falls far behind catches up from a snapshot.
         snapshot_entries=2000,

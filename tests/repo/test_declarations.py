@@ -12,6 +12,7 @@ from raftify_ffi.compat._config import _OPTION_DEFAULTS
 from support.locations import ROOT
 
 ENGINE_SETTINGS = "engine/core/src/types/config.rs"
+ENGINE_TIMING = "engine/core/src/types/timing.rs"
 ENGINE_ERRORS = "engine/core/src/types/error.rs"
 SETTINGS_PAGE = "docs/reference/settings.md"
 #: Python never registers a callback with the library, so it cannot get this error.
@@ -41,7 +42,7 @@ def plain(default: object) -> float | str | None:
 
 def engine_defaults() -> dict[str, str | None]:
     """Returns the engine's settings, each with the Rust expression of its default if it is a field of its own."""
-    constants = dict(re.findall(r"const (\w+): \w+ = (.+);", read(ENGINE_SETTINGS)))
+    constants = dict(re.findall(r"const (\w+): \w+ = (.+);", read(ENGINE_SETTINGS) + read(ENGINE_TIMING)))
     rows = re.findall(r"^    (\w+): .+? = (.+), [\w:]+;$", section(ENGINE_SETTINGS, "\nsettings! {", "\n}"), re.M)
     nested = re.findall(r'^ {12}"(\w+)" =>', section(ENGINE_SETTINGS, "pub fn set(", "\n    }"), re.M)
     return dict.fromkeys(nested) | {name: constants.get(default, default) for name, default in rows}

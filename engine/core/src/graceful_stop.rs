@@ -175,7 +175,7 @@ impl GracefulStop {
 
         let is_committed = !has_uncommitted_commands(local, consensus);
         let informs_members = owes_commit_index(local, consensus, peers)
-            && local.is_recent(sealed_at)
+            && local.is_within_work_timeout(sealed_at)
             && local.now < self.cluster_deadline;
         let is_applying = machine.can_advance && local.now < self.deadline;
         if (may_wait && !is_committed) || informs_members || is_applying {
@@ -206,7 +206,7 @@ impl GracefulStop {
         self.had_leader_at = self.had_leader_at.max(heard_at);
 
         let is_connected = leader.is_some() || is_majority_connected(local, consensus, peers);
-        let has_time = local.is_recent(self.had_leader_at) && local.now < self.cluster_deadline;
+        let has_time = local.is_within_work_timeout(self.had_leader_at) && local.now < self.cluster_deadline;
         is_connected && has_time && local.removed.is_none()
     }
 }

@@ -60,9 +60,10 @@ impl Local {
         micros(self.config.conf_change_request_timeout)
     }
 
-    /// Returns the time in which a lost leader is usually replaced: two election timeouts.
+    /// Returns the time in which a lost leader is usually replaced, and its successor is at work: two election
+    /// timeouts, with the lower bound of [`Config::work_timeout`].
     pub(crate) fn grace(&self) -> Micros {
-        micros(self.config.election_timeout().saturating_mul(2))
+        micros(self.config.work_timeout().saturating_mul(2))
     }
 
     /// Returns why this node rejects requests, or `None` if it accepts them.
@@ -108,6 +109,11 @@ impl Local {
     /// Whether a node is unknown: no entry has added it, and it is not an initial member.
     pub(crate) fn is_unknown(&self, id: NodeId) -> bool {
         self.cluster.member(id).is_none() && !self.initial.contains_key(&id)
+    }
+
+    /// Like [`Self::is_recent`], for waits that include a sync or a new connection.
+    pub(crate) fn is_within_work_timeout(&self, at: Micros) -> bool {
+        self.now.saturating_sub(at) <= micros(self.config.work_timeout())
     }
 
     /// Whether at most one election timeout has passed since `at`.

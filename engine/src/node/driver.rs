@@ -493,7 +493,7 @@ impl Driver {
         // The leadership transfer gets at most half of the timeout, and at most two election timeouts. The rest is for
         // the open transaction and the disk.
         let config = &self.options.config;
-        let patience = (timeout / 2).min(config.election_timeout().saturating_mul(2));
+        let patience = (timeout / 2).min(config.work_timeout().saturating_mul(2));
         let rest = timeout.saturating_sub(patience);
         let until = match self.core.transfer_before_close(began.elapsed() < rest.min(config.drain_timeout)) {
             BeforeClose::Drain => return,

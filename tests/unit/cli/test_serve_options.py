@@ -9,7 +9,7 @@ from typing import Any
 import click
 import pytest
 
-from raftify_ffi import Config
+from raftify_ffi import Config, RaftConfig
 from raftify_ffi._model.config import table_of
 from raftify_ffi.cli import _serve
 from raftify_ffi.cli._app import execute
@@ -222,3 +222,9 @@ def test_id_from_hostname(
             id_from_hostname(nodes)
     else:
         assert id_from_hostname(nodes) == expected
+
+
+def test_the_election_timeout_replaces_that_of_the_file(file: Path, started: list[Config]) -> None:
+    file.write_text("raft = {election_tick = 30, priority = 2}")
+    execute(["serve", "--config", str(file), "--election-timeout", "200ms"])
+    assert started[0].raft_config == RaftConfig(election_timeout=0.2, priority=2)

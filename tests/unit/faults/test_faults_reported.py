@@ -83,7 +83,7 @@ async def test_what_cannot_work_is_an_invalid_config_that_names_it(
         ({"raft_config": {"election_tick": 3, "heartbeat_tick": 3}}, "election_tick", ["3", "heartbeat_tick", "at least 4"]),
         ({"raft_config": {"election_tick": 2, "heartbeat_tick": 5}}, "election_tick", ["2", "at least 6"]),
         ({"raft_config": {"heartbeat_tick": 0}}, "heartbeat_tick", ["0", "1 or more"]),
-        ({"raft_config": {"election_timeout": 0.1, "heartbeat_interval": 0.1}}, "election_tick", ["heartbeat_tick"]),
+        ({"raft_config": {"election_timeout": 0.1, "heartbeat_interval": 0.1}}, "election_timeout", ["heartbeat"]),
         ({"tick_interval": 0}, "tick_interval", ["0", "1 ms"]),
         ({"tick_interval": "fast"}, "tick_interval", ["'fast'", "seconds"]),
         ({"max_proposal_size": 0}, "max_proposal_size", ["0", "1 byte"]),

@@ -12,6 +12,7 @@ import pytest
 
 from raftify_ffi import Config, InitialRole, InvalidConfig, Peer, Peers, Raft, RaftConfig, ReadOnlyOption
 from raftify_ffi._ffi.config import NativeConfig
+from raftify_ffi._model.config import hung_program_of
 from support.state_machines.stores import KeyValue
 
 BAD: list[tuple[str, dict[str, Any]]] = [
@@ -36,7 +37,8 @@ BAD: list[tuple[str, dict[str, Any]]] = [
     ("raft_config", {"raft_config": {}}),
     ("peers", {"initial_peers": 5}),
     ("peers", {"initial_peers": {1: "nonsense"}}),
-    ("election_tick", {"raft_config": RaftConfig(election_timeout=0.1, heartbeat_interval=0.1), "tick_interval": 0.1}),
+    ("election_timeout", {"raft_config": RaftConfig(election_timeout=0.1, heartbeat_interval=0.1)}),
+    ("heartbeat_interval", {"raft_config": RaftConfig(heartbeat_interval=1.0)}),
     ("bootstrap_from_snapshot", {"bootstrap_from_snapshot": "x"}),
 ]
 
@@ -160,10 +162,22 @@ def test_a_limit_below_the_largest_proposal_is_rejected() -> None:
         Config(RaftConfig(max_uncommitted_size="1MiB"))
 
 
-def test_seconds_become_ticks_and_never_fewer_than_asked_for() -> None:
-    raft = RaftConfig(election_timeout=1.0, heartbeat_interval=0.25)
-    settings = Config(raft, tick_interval=0.1).settings()
-    assert (settings["election_tick"], settings["heartbeat_tick"]) == (10, 3)
+@pytest.mark.parametrize(
+    ("text", "hung_program"),
+    [
+        ("raft.election_timeout = 0.2", 3.0),
+        ("raft.election_timeout = '50ms'", 3.0),
+        ("raft.election_timeout = 2", 6.0),
+        ("raft = {election_timeout = 0.5, heartbeat_tick = 1}", 1.5),
+        ("tick_interval = 0.02", 0.6),
+    ],
+)
+def test_only_settings_in_ticks_shorten_the_limit_for_the_application(
+    tmp_path: Path, text: str, hung_program: float
+) -> None:
+    path = tmp_path / "node.toml"
+    path.write_text(text)
+    assert hung_program_of(Config.from_toml(path)) == pytest.approx(hung_program)
 
 
 def test_a_file_says_the_same_as_keywords(tmp_path: Path) -> None:

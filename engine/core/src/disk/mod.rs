@@ -341,7 +341,7 @@ impl Disk {
         let waits = is_coming(room.for_freeing, soon.for_freeing, needed.for_freeing)
             || (!is_admitted && is_coming(room.for_growth, soon.for_growth, needed.for_growth));
         self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(local.now));
-        let limit = micros(local.config.election_timeout().saturating_mul(MAX_WAIT_TIMEOUTS)).max(FREEING_US);
+        let limit = micros(local.config.work_timeout().saturating_mul(MAX_WAIT_TIMEOUTS)).max(FREEING_US);
         self.waiting_since.is_some_and(|since| is_admitted || local.now.saturating_sub(since) < limit)
     }
 

@@ -311,7 +311,7 @@ impl Divergence {
         let cluster = &local.cluster;
         self.peers.retain(|id, _| cluster.member(*id).is_some());
         let halves = [&cluster.voters, &cluster.voters_outgoing];
-        let patience = micros(local.config.election_timeout()).saturating_mul(2);
+        let patience = micros(local.config.work_timeout()).saturating_mul(2);
         let found = self.peers.values().filter_map(|peer| peer.differs);
         let indexes: BTreeSet<u64> = found.filter(|differs| !differs.settled).map(|differs| differs.index).collect();
         for index in indexes {

@@ -77,7 +77,7 @@ fn leaves_a_majority(local: &Local, consensus: &Consensus, peers: &PeerTable, pl
     }
 
     let spoke = |id: &NodeId| peers.info(*id).map_or(local.began, |info| info.at);
-    if down.iter().any(|id| local.is_recent(spoke(id))) {
+    if down.iter().any(|id| local.is_within_work_timeout(spoke(id))) {
         return Ok(false);
     }
     Err(Error::not_done(

@@ -188,7 +188,7 @@ impl Forwards {
         peers: &PeerTable,
         requests: &mut Requests,
     ) {
-        let (now, patience) = (local.now, micros(local.config.election_timeout()).saturating_mul(5));
+        let (now, patience) = (local.now, micros(local.config.work_timeout()).saturating_mul(5));
         let is_overdue = |at: Micros, bytes: u64| {
             let until = at.saturating_add(patience).saturating_add(bytes.saturating_mul(PATIENCE_PER_BYTE));
             until <= now && !known_bugs::on(Bug::ForwardsWithoutEnd)

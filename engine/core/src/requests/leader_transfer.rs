@@ -248,7 +248,7 @@ impl Transfers {
             pending.state = RequestState::AwaitingEffect;
             // Raft gives up after one election timeout, and news of that may take a while to get
             // here.
-            let patience = local.config.election_timeout().saturating_mul(2).saturating_add(drain_time(local));
+            let patience = local.config.work_timeout().saturating_mul(2).saturating_add(drain_time(local));
             let until = local.now.saturating_add(micros(patience));
             let number = self.begun;
             self.awaited.push(Transfer { request, target, from, until, told: elsewhere, number });

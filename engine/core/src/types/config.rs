@@ -11,6 +11,10 @@ use super::key_text;
 use super::machine_version::{self, MachineVersion, PREPARE_FORMAT, SWITCH_FORMAT};
 use super::prepare::PrepareMode;
 use super::status::ShareStatus;
+use super::timing::{
+    GivenTiming, DEFAULT_ELECTION_TICKS, DEFAULT_ELECTION_TIMEOUT, DEFAULT_HEARTBEAT_TICKS, DEFAULT_TICK,
+    MAX_ELECTION_TICKS, MIN_TICK,
+};
 
 /// The default of `max_proposal_size`: payloads of up to 16 MiB are accepted.
 pub const DEFAULT_MAX_PROPOSAL_SIZE: u64 = 16 << 20;
@@ -141,14 +145,17 @@ settings! {
     /// are not encrypted.
     tls: TlsFiles = TlsFiles::default();
     /// The length of one tick.
-    tick_interval: Duration = Duration::from_millis(100), seconds;
+    tick_interval: Duration = DEFAULT_TICK, seconds;
     /// Ticks without a leader before an election starts: at least 2, and above `heartbeat_tick`.
     /// The election timeout is drawn from `min_election_tick..max_election_tick`. Where these are
     /// 0, the range is `election_tick..2 * election_tick`.
-    election_tick: u64 = 10, number;
+    election_tick: u64 = DEFAULT_ELECTION_TICKS, number;
     min_election_tick: u64 = 0, number;
     max_election_tick: u64 = 0, number;
-    heartbeat_tick: u64 = 2, number;
+    heartbeat_tick: u64 = DEFAULT_HEARTBEAT_TICKS, number;
+    /// What [`Config::set`] derives the tick and the counts above from. Not a public setting.
+    #[doc(hidden)]
+    given_timing: GivenTiming = GivenTiming::default();
     /// The maximum bytes of entries in one append message.
     max_size_per_msg: u64 = 1 << 20, number;
     max_inflight_msgs: u64 = 256, number;
@@ -212,11 +219,11 @@ settings! {
     snapshot_overhead: u64 = 0, number;
     /// Limits the node's room to the disk space that the state machine has for applying.
     store_disk_room: Option<DiskRoom> = None, disk_room;
-    /// A write that takes longer than this counts as hung (S4, hung disk). 0 means two election
-    /// timeouts.
+    /// A write that takes longer than this counts as hung (S4, hung disk). 0 means twice
+    /// [`Config::work_timeout`].
     hung_write: Duration = Duration::ZERO, seconds;
     /// An application that accepts no work from its node for longer than this counts as hung, and a leader
-    /// then transfers leadership. 0 means three election timeouts.
+    /// then transfers leadership. 0 means three times [`Config::work_timeout`].
     hung_program: Duration = Duration::ZERO, seconds;
     /// Whether the node stops when an entry of the log removes it.
     terminate_on_remove: bool = false, boolean;
@@ -467,8 +474,11 @@ impl Config {
             "tls_server_name" => self.tls.server_name = value.into(),
             "tls_require_role" => self.tls.require_role = boolean(name, value)?,
             "tls_roles" => self.tls.roles = value.into(),
+            "election_timeout" => self.given_timing.election_timeout = Some(seconds(name, value)?),
+            "heartbeat_interval" => self.given_timing.heartbeat_interval = Some(seconds(name, value)?),
             _ => self.set_field(name, value)?,
         }
+        self.derive_timing(name);
         for (limit, bytes) in [
             ("max_uncommitted_size", &mut self.max_uncommitted_size),
             ("max_pending_bytes", &mut self.max_pending_bytes),
@@ -481,6 +491,23 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    /// Converts the timing in seconds to ticks, after the setting `name` has changed.
+    fn derive_timing(&mut self, name: &str) {
+        let given = &mut self.given_timing;
+        match name {
+            "tick_interval" => given.tick_interval = Some(self.tick_interval),
+            "election_tick" => given.election_tick = Some(self.election_tick),
+            "heartbeat_tick" => given.heartbeat_tick = Some(self.heartbeat_tick),
+            _ => {}
+        }
+        given.has_election_range = self.min_election_tick != 0 || self.max_election_tick != 0;
+        if given.has_seconds() {
+            self.tick_interval = given.tick();
+            self.election_tick = given.election_ticks();
+            self.heartbeat_tick = given.heartbeat_ticks();
+        }
     }
 
     /// The size of the largest encoded call of a client.
@@ -518,7 +545,7 @@ impl Config {
         no_key_text("log_dir", &self.log_dir.to_string_lossy())?;
         no_key_text("cluster_id", &self.cluster_id)?;
         no_key_text("listen_addr", &self.listen_addr)?;
-        if self.tick_interval < Duration::from_millis(1) || self.tick_interval > Duration::from_secs(60) {
+        if self.tick_interval < MIN_TICK || self.tick_interval > Duration::from_secs(60) {
             return refuse("tick_interval", format!("{:?} is outside 1 ms to 60 s", self.tick_interval));
         }
         if self.prepare != PrepareMode::Never && self.format < PREPARE_FORMAT {
@@ -531,6 +558,7 @@ impl Config {
             let needs = format!("prepare = always and library format {SWITCH_FORMAT}");
             return refuse("switch_version", format!("it must be the last of \"versions\", and needs {needs}"));
         }
+        self.given_timing.validate()?;
         if self.heartbeat_tick == 0 {
             return refuse("heartbeat_tick", "0 means never; use 1 or more".into());
         }
@@ -545,7 +573,7 @@ impl Config {
                 ),
             );
         }
-        if self.election_tick > 1_000_000 || self.max_election_tick > 2_000_000 {
+        if self.election_tick > MAX_ELECTION_TICKS || self.max_election_tick > 2_000_000 {
             return refuse("election_tick", format!("{} is above 1000000", self.election_tick));
         }
         let (low, high) = self.election_range();
@@ -626,6 +654,15 @@ impl Config {
         self.duration_of(self.election_tick)
     }
 
+    /// The unit of the time limits for disks, applications and bulk transfers. It is the election
+    /// timeout, but a short `election_timeout` does not lower it, because it makes none of them faster.
+    pub fn work_timeout(&self) -> Duration {
+        if self.given_timing.derives_tick() {
+            return self.election_timeout().max(DEFAULT_ELECTION_TIMEOUT);
+        }
+        self.election_timeout()
+    }
+
     pub fn heartbeat_interval(&self) -> Duration {
         self.duration_of(self.heartbeat_tick)
     }
@@ -637,7 +674,7 @@ impl Config {
     /// The age at which a write counts as hung (S4, hung disk).
     pub fn hung_write_after(&self) -> Duration {
         if self.hung_write.is_zero() {
-            self.election_timeout().saturating_mul(2)
+            self.work_timeout().saturating_mul(2)
         } else {
             self.hung_write
         }
@@ -645,10 +682,8 @@ impl Config {
 
     /// The number of ticks after which an application that accepts no work counts as hung.
     pub fn hung_program_ticks(&self) -> u64 {
-        if self.hung_program.is_zero() {
-            return self.election_tick.saturating_mul(3);
-        }
-        let ticks = self.hung_program.as_nanos().div_ceil(self.tick_interval.as_nanos().max(1));
+        let limit = if self.hung_program.is_zero() { self.work_timeout().saturating_mul(3) } else { self.hung_program };
+        let ticks = limit.as_nanos().div_ceil(self.tick_interval.as_nanos().max(1));
         u64::try_from(ticks).unwrap_or(u64::MAX)
     }
 }

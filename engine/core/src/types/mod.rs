@@ -31,5 +31,8 @@ pub mod request;
 pub mod roll_call;
 pub mod shared_buffer;
 pub mod status;
+mod timing;
+#[cfg(test)]
+mod timing_tests;
 pub mod verification;
 pub mod wire;
