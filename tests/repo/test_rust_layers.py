@@ -45,10 +45,12 @@ LAYERS = {
         ["shrink"],
     ],
     "client": [
+        ["timing"],
+        ["diagnosis"],
         ["deadlines", "node", "pacer"],
         ["cluster", "session_window"],
         ["search"],
-        ["shortcut", "silence"],
+        ["shortcut", "silence", "slow_node"],
         ["attempts", "backup"],
         ["repeat", "session"],
         ["request"],
