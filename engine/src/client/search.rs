@@ -31,7 +31,7 @@ pub(super) enum Reason {
     /// The node has not replied to a request. It may only be slow.
     NoReply,
     /// The node has not even replied to a status request.
-    NoStatus,
+    Silent,
     /// The client has no connection to the node.
     NoConnection,
 }
@@ -134,7 +134,7 @@ async fn search(cluster: &Cluster, addr: &str, request: &Request, reason: Reason
             // The others may not have noticed yet that this leader is stuck.
             Some(leader) => leader != addr,
             // Some requests, such as for the status, need no leader.
-            None => reason == Reason::NoStatus || !answers(cluster, addr).await,
+            None => reason == Reason::Silent || !answers(cluster, addr).await,
         };
         is_better.then_some(other)
     });

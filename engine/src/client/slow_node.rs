@@ -29,7 +29,7 @@ pub(super) async fn failed_over(cluster: &Cluster, addr: &str, request: &Request
     loop {
         let known = condition;
         let is_faulty = matches!(known, Condition::Failing | Condition::Silent);
-        let reason = if known == Condition::Silent { Reason::NoStatus } else { Reason::NoReply };
+        let reason = if known == Condition::Silent { Reason::Silent } else { Reason::NoReply };
         condition = tokio::select! {
             biased;
             () = search_until_moved(cluster, addr, request, reason), if is_faulty => return,
