@@ -249,6 +249,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// reports "buffers" (max_buffer_bytes), its parts "calls", "pending", "uncommitted" and "replies", "log_cache" and
 /// "cached_results". A command can count towards several parts. The rows of the setting "shares" follow.
 ///
+/// "slow_members":[{"node_id", "cause", "delay"}] is present while members are much slower than a voter. "cause" is
+/// "disk", "application" or "process", and "delay" is in seconds.
+///
 /// "failing_tasks":[{"name", "failures", "reason"}] is present while background tasks, such as "snapshot", keep
 /// failing. "failures" counts the attempts since the last success. See also raftify_node_report_task.
 ///

@@ -43,8 +43,8 @@ struct State {
     waiting: usize,
     log_lines: usize,
     log_lines_left_out: u64,
-    /// The number of drains so far.
-    drains: u64,
+    /// When the queue became non-empty, or a drain last left records behind.
+    signalled_at: Option<Instant>,
     /// Whether the queue's handle has been freed, after which the queue is never drained.
     freed: bool,
 }
@@ -114,6 +114,7 @@ impl Queue {
     /// Signals that the queue has records. The descriptor is set under the lock, so that no drain can
     /// intervene. The callback runs without the lock.
     fn signal(&self, mut state: MutexGuard<'_, State>) {
+        state.signalled_at = Some(Instant::now());
         if let Wake::Descriptor(descriptor) = &self.wake {
             descriptor.set();
             state.signalled = true;
@@ -134,7 +135,6 @@ impl Queue {
     /// Pops up to `capacity` records into `out`. Their bytes stay valid until the next drain.
     pub(crate) fn drain(&self, capacity: usize, mut out: impl FnMut(Event)) -> usize {
         let mut state = self.lock();
-        state.drains = state.drains.wrapping_add(1);
         if state.signalled {
             if let Wake::Descriptor(descriptor) = &self.wake {
                 descriptor.reset();
@@ -160,11 +160,10 @@ impl Queue {
         n
     }
 
-    /// Returns a counter that changes with each drain, or None if the queue is empty. The node uses it to
-    /// detect whether the application is still draining.
-    pub(crate) fn untaken(&self) -> Option<u64> {
+    /// Returns for how long records have been waiting for the next drain, or None if the queue is empty.
+    pub(crate) fn untaken(&self) -> Option<Duration> {
         let state = self.lock();
-        (!state.records.is_empty()).then_some(state.drains)
+        state.signalled_at.filter(|_| !state.records.is_empty()).map(|at| at.elapsed())
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -170,7 +170,7 @@ impl Sink for NodeSink {
 
     /// Applies only to the pull form. A push-form state machine does not run on the thread that drains the
     /// queue.
-    fn untaken(&self) -> Option<u64> {
+    fn untaken(&self) -> Option<Duration> {
         self.machine.is_none().then(|| self.queue.untaken()).flatten()
     }
 

@@ -273,6 +273,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
             used: None,
             within: None,
         }],
+        slow_members: vec![Default::default()],
         failing_tasks: vec![Default::default()],
         other_code: [(2, String::new())].into(),
         verification: Some(VerificationStatus {

@@ -25,6 +25,7 @@ mod restarts;
 mod rules;
 mod short_disks;
 mod sim;
+mod slow_leaders;
 mod stories;
 mod switches;
 mod transactions;

@@ -13,23 +13,23 @@ use crate::sim::units::{MILLI, SECOND};
 use crate::sim::world::World;
 
 /// The scenario itself starts a node that is down for this long.
-const NEVER: u64 = 10_000 * SECOND;
+pub const NEVER: u64 = 10_000 * SECOND;
 
 fn profile(nodes: u64) -> Profile {
     Profile { resets: 1.0, ..Profile::quiet(nodes) }
 }
 
-fn core(world: &World, id: u64) -> &Core {
+pub fn core(world: &World, id: u64) -> &Core {
     &world.hosts[&id].life.as_ref().unwrap().core
 }
 
-fn ask(world: &mut World, id: u64, request: Request) -> Result<Reply, Error> {
+pub fn ask(world: &mut World, id: u64, request: Request) -> Result<Reply, Error> {
     let token = world.ask(id, Op::Other, request, Some(5 * SECOND)).unwrap();
     world.outcome(token)
 }
 
 /// Returns a cluster that node 1 leads on request.
-fn cluster(seed: u64, profile: Profile) -> World {
+pub fn cluster(seed: u64, profile: Profile) -> World {
     let mut world = World::scripted(seed, profile);
     world.settle();
     world.run_for(SECOND);

@@ -138,6 +138,21 @@ class ReplyStatus:
 
 
 @dataclass(frozen=True)
+class SlowMember:
+    """A member whose delay has stayed above both 50 ms and five times that of a voter."""
+
+    #: The id of the member.
+    node_id: int
+    #: What is slow in it: `disk`, `application` or `process`.
+    cause: str
+    #: How long its work typically waits, in seconds.
+    delay: float
+
+    def __str__(self) -> str:
+        return f"node {self.node_id} is slow: its {self.cause} delays work by {self.delay * 1000:.0f} ms"
+
+
+@dataclass(frozen=True)
 class FailingTask:
     """A background task of a node that keeps failing."""
 
@@ -220,6 +235,8 @@ class Status:
     cluster: str | None = None
     #: The background tasks that keep failing. They make the cluster unhealthy, although the node may serve requests.
     failing_tasks: tuple[FailingTask, ...] = ()
+    #: The members that are much slower than a voter, which may include this node.
+    slow_members: tuple[SlowMember, ...] = ()
 
     @property
     def is_leader(self) -> bool:
@@ -240,7 +257,7 @@ class Status:
         }
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        for name in ("shares", "failing_tasks"):
+        for name in ("shares", "failing_tasks", "slow_members"):
             if rows := facts.pop(name):
                 facts[name] = list(rows)
         for peer in facts["peers"].values():

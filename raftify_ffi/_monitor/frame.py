@@ -51,6 +51,7 @@ def _notices(status: Status, overview: Overview | None, now: float) -> list[tupl
     }
     notices = [(f"{text}; for details, run raftify_cli status", True) for text, found in problems.items() if found]
     notices.append((status.store_alarm or status.store_notice or "", bool(status.store_alarm)))
+    notices += [(str(member), False) for member in status.slow_members]
     if status.switch_blocker:  # its text has paths and names from the schema
         notices.append(("this node is not ready for the switch to pages; for details, run raftify_cli status", False))
     if quota and quota.limit is not None:

@@ -91,6 +91,11 @@ def metrics_of(
     page.gauge("failing_tasks", text, len(status.failing_tasks))
     counts = [("", label("task", task.name), task.failures) for task in status.failing_tasks]
     page.add("task_failures", "gauge", "How often such a task has failed since its last success.", counts)
+    slow = [
+        ("", f"{label('member', str(member.node_id))},{label('cause', member.cause)}", member.delay)
+        for member in status.slow_members
+    ]
+    page.add("slow_member_delay_seconds", "gauge", "The delay of each member that is much slower than a voter.", slow)
     page.gauge("term", "The node's current term.", status.term)
     page.gauge("voters", "Number of voters in the cluster.", len(status.voters))
     page.gauge("learners", "Number of learners in the cluster.", len(status.learners))

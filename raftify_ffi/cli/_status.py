@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .._model.quota import quota_usage, quota_warning
-from .._model.status import not_joined
+from .._model.status import SlowMember, not_joined
 from .._model.store_kind import STORE_MISMATCH_ADVICE
 from .._model.tls import certificate_warning
 from . import _differences, _render
@@ -280,9 +280,18 @@ class View:
         """Returns whether the cluster is healthy, and why."""
         members = self.members_only()
         verdict = members.verdict_of_all()
+        verdict = verdict._replace(summary="; ".join([verdict.summary, *members._slow_member_warnings()]))
         if ignored := [addr for addr in self.answers if addr not in members.answers]:
             return verdict._replace(summary=f"{verdict.summary}; ignored, not a member: {', '.join(ignored)}")
         return verdict
+
+    def _slow_member_warnings(self) -> list[str]:
+        slow = {
+            member["node_id"]: SlowMember(member["node_id"], member["cause"], member["delay"])
+            for status in self.statuses
+            for member in status.get("slow_members", ())
+        }
+        return [f"warning: {slow[node]}" for node in sorted(slow)]
 
     def verdict_of_all(self) -> Verdict:
         """Like `verdict`, but counts every address as a member."""

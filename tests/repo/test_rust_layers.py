@@ -28,7 +28,7 @@ LAYERS = {
         ["act", "disk", "oracle"],
         ["event", "host"],
         ["world"],
-        ["failover", "integrity", "tolerance"],
+        ["failover", "integrity", "leaders", "tolerance"],
         ["checks"],
         ["network", "requests", "writing"],
         ["sessions"],

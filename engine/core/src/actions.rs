@@ -11,6 +11,7 @@ use raft::eraftpb::Message;
 use crate::log_cache::entry_slice::Append;
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskReport;
+use crate::types::handover::Handover;
 use crate::types::log_state::{LogWrite, SnapshotMeta};
 use crate::types::machine::{MachineQuery, MachineRequest};
 use crate::types::member_report::MemberReport;
@@ -98,6 +99,8 @@ pub struct Actions {
     pub measure_disk: bool,
     pub completions: Vec<Completion>,
     pub events: Vec<Event>,
+    /// Why this leader has just begun to give up leadership unasked, for the log.
+    pub handover: Option<Handover>,
     /// The peers to dial from now on, if that has changed.
     pub peers: Option<BTreeMap<NodeId, String>>,
     /// Whether this node's `Hello` has changed.

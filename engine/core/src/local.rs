@@ -66,6 +66,12 @@ impl Local {
         micros(self.config.work_timeout().saturating_mul(2))
     }
 
+    /// Returns after how long a connection on which nothing passes counts as blocked. A short election timeout does not
+    /// make TCP retransmit sooner.
+    pub(crate) fn stall_timeout(&self) -> Micros {
+        micros(self.config.election_timeout().saturating_mul(3)).max(3_000_000)
+    }
+
     /// Returns why this node rejects requests, or `None` if it accepts them.
     pub(crate) fn not_serving(&self) -> Option<Error> {
         if let Some(error) = &self.failed {

@@ -197,6 +197,23 @@ pub enum Act {
         node: u64,
         long: u64,
     },
+    /// For `long`, the application's event loop is blocked for nine tenths of each `period`.
+    Stall {
+        node: u64,
+        period: u64,
+        long: u64,
+    },
+    /// The same for the whole process.
+    Freeze {
+        node: u64,
+        period: u64,
+        long: u64,
+    },
+    /// These links drop large packets for `long`, as with a wrong MTU.
+    DropLarge {
+        links: Vec<(u64, u64)>,
+        long: u64,
+    },
     /// No sync ends for `long`.
     Hang {
         node: u64,
@@ -367,6 +384,9 @@ impl Act {
             | Act::PutBack { down: long, .. }
             | Act::CrashTwice { down: long, .. }
             | Act::Pause { long, .. }
+            | Act::Stall { long, .. }
+            | Act::Freeze { long, .. }
+            | Act::DropLarge { long, .. }
             | Act::Reset { long, .. }
             | Act::Narrow { long, .. }
             | Act::Hang { long, .. }

@@ -178,7 +178,7 @@ impl World {
         let host = &self.hosts[&at.0];
         let (Some(since), Some(life)) = (host.disk.waits_since, host.life.as_ref()) else { return };
         let limit = self.profile.config.hung_write_after().as_micros() as u64;
-        let age = u128::from(self.now - since) * u128::from(host.rate) / 1000;
+        let age = u128::from(self.now.saturating_sub(since)) * u128::from(host.rate) / 1000;
         let alone = voters_of(&life.core).iter().flatten().all(|voter| *voter == at.0);
         assert!(
             !life.core.is_leader() || alone || age <= u128::from(limit + 2 * self.profile.tick),

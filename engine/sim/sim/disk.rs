@@ -258,6 +258,13 @@ impl Disk {
         }
     }
 
+    /// A pause of the process does not count towards the age of its writes.
+    pub fn discount_pause(&mut self, pause: u64) {
+        for since in [&mut self.waits_since, &mut self.queued_since].into_iter().flatten() {
+            *since += pause;
+        }
+    }
+
     pub fn calm(&mut self) {
         self.hung_until = 0;
         self.fails = false;

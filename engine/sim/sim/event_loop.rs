@@ -15,7 +15,7 @@ impl World {
                 if !self.is_alive(place) {
                     continue;
                 }
-                let paused = self.hosts[&place.0].paused_until;
+                let paused = self.blocked_until(place, &next.event);
                 if paused > self.now {
                     self.number += 1;
                     self.queue.push(Reverse(Scheduled {
@@ -26,6 +26,7 @@ impl World {
                     }));
                     continue;
                 }
+                self.report_late_tick(place);
             }
             self.events += 1;
             self.happen(*next.event);

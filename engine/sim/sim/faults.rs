@@ -54,7 +54,12 @@ impl World {
             Act::Jump { nodes, wall } => nodes.iter().for_each(|id| self.jump_clock(*id, wall)),
             Act::Flip { node } => self.flip(node),
             Act::SpoilSnapshot { node, how, all, down } => self.spoil_snapshot(node, how, all, down),
+            Act::DropLarge { links, long } => {
+                self.network.drops_large.extend(links.iter().map(|link| (*link, now + long)))
+            }
             Act::Pause { node, .. }
+            | Act::Stall { node, .. }
+            | Act::Freeze { node, .. }
             | Act::Hang { node, .. }
             | Act::SlowDisk { node, .. }
             | Act::FailSync { node, .. }
@@ -97,6 +102,7 @@ impl World {
         self.network.cuts.clear();
         self.network.cut_leaders.clear();
         self.network.narrow.clear();
+        self.network.drops_large.clear();
         self.network.rejected.clear();
         self.network.break_snapshots = 0;
         // Some moves were asked for, but their outcome is unknown. Their operator makes sure that
@@ -119,6 +125,7 @@ impl World {
             host.paused_until = host.paused_until.min(now);
             host.disk.calm();
             host.slow_machine = (0, 0);
+            (host.stalls, host.freezes) = Default::default();
             host.machine_fails = false;
         }
         let ids: Vec<u64> = self.hosts.keys().copied().collect();

@@ -231,6 +231,10 @@ impl World {
                 Act::Narrow { node: leading, rate, room, long: 2 * long }
             }
             Kind::BreakSnapshots => Act::BreakSnapshots { count: rng.range(1, 4) },
+            Kind::Degrade => {
+                let nodes = if rng.chance(0.2) { alive } else { vec![pick(rng, &[leading, leading, one])] };
+                return self.draw_degradation(&nodes);
+            }
             Kind::Pause => Act::Pause { node: one, long },
             Kind::Hang => Act::Hang { node: one, long },
             Kind::HangLeader => Act::Hang { node: leading, long },
@@ -260,6 +264,20 @@ impl World {
             Kind::FailMachine => Act::FailMachine { node: one, down: rng.range(50 * MILLI, SECOND) },
         };
         vec![act]
+    }
+
+    fn draw_degradation(&mut self, nodes: &[u64]) -> Vec<Act> {
+        let rng = &mut self.draws.faults;
+        let (long, period) = (rng.range(3, 10) * SECOND, rng.range(100, 300) * MILLI);
+        let kind = rng.range(0, 5);
+        let degrade = |&node: &u64| match kind {
+            0 => Act::SlowDisk { node, by: period, long },
+            1 => Act::Stall { node, period, long },
+            2 => Act::Freeze { node, period, long },
+            3 => Act::DropLarge { links: self.hosts.keys().map(|peer| (node, *peer)).collect(), long },
+            _ => Act::DropLarge { links: self.hosts.keys().map(|peer| (*peer, node)).collect(), long },
+        };
+        nodes.iter().map(degrade).collect()
     }
 
     fn draw_links(&mut self, kind: Kind, leading: u64) -> Vec<(u64, u64)> {

@@ -25,6 +25,22 @@ pub struct Contact {
     pub(super) last: u64,
 }
 
+/// Something is blocked for the first nine tenths of each period.
+#[derive(Clone, Copy, Default)]
+pub struct Blocks {
+    since: u64,
+    period: u64,
+    until: u64,
+}
+
+impl Blocks {
+    /// Returns the block that is in progress.
+    pub fn at(self, now: u64) -> Option<std::ops::Range<u64>> {
+        let start = now - (now - self.since).checked_rem(self.period)?;
+        Some(start..self.until.min(start + self.period * 9 / 10)).filter(|block| block.contains(&now))
+    }
+}
+
 pub struct Host {
     pub addr: String,
     /// The founding members that the node was first started with. If there are none, the node has
@@ -37,6 +53,8 @@ pub struct Host {
     pub kept: Option<Machine>,
     pub life: Option<Life>,
     pub paused_until: u64,
+    pub stalls: Blocks,
+    pub freezes: Blocks,
     /// The node was paused, so its answers may be late until this time.
     pub late_until: u64,
     /// The speed of the clock, in thousandths: a tick takes `tick * 1000 / rate`.
@@ -92,6 +110,7 @@ pub struct Life {
     pub sending: BTreeMap<u64, u64>,
     pub contact: Option<Contact>,
     pub(super) poll_due: bool,
+    pub(super) next_tick: u64,
     pub(super) deadline_due: bool,
     pub(super) redial_due: bool,
     /// The last seen term, commit, applied and snapshot.
@@ -116,6 +135,8 @@ impl Host {
             kept: None,
             life: None,
             paused_until: 0,
+            stalls: Blocks::default(),
+            freezes: Blocks::default(),
             late_until: 0,
             rate,
             wall,
@@ -149,7 +170,16 @@ impl Host {
         match *act {
             Act::Pause { long, .. } => {
                 self.paused_until = self.paused_until.max(now + long);
-                self.late_until = self.paused_until;
+                self.late_until = self.late_until.max(self.paused_until);
+                None
+            }
+            Act::Stall { period, long, .. } => {
+                self.stalls = Blocks { since: now, period, until: now + long };
+                None
+            }
+            Act::Freeze { period, long, .. } => {
+                self.freezes = Blocks { since: now, period, until: now + long };
+                self.late_until = self.late_until.max(now + long);
                 None
             }
             Act::Hang { long, .. } => {

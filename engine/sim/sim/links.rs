@@ -15,6 +15,8 @@ pub struct Network {
     /// Links on which a firewall refuses connections, each until this time.
     pub rejected: BTreeMap<(u64, u64), u64>,
     pub(super) streams: u64,
+    /// Links that drop large packets, each until this time.
+    pub drops_large: BTreeMap<(u64, u64), u64>,
     /// The nodes whose messages pass slowly.
     pub narrow: BTreeMap<u64, Narrow>,
     /// The number of snapshots that are still to be broken off.

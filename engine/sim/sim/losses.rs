@@ -40,6 +40,7 @@ impl World {
             identity.incarnation = None;
             identity.past = Past::default();
             identity.archive_position = 0;
+            identity.backoff = Default::default();
         }
         host.disk = Disk::new(Image::born(identity, &host.founding));
         host.kept = None;

@@ -21,6 +21,7 @@ pub mod generate;
 pub mod history;
 pub mod host;
 pub mod integrity;
+pub mod leaders;
 pub mod links;
 pub mod losses;
 pub mod machine;

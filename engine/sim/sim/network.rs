@@ -18,6 +18,8 @@ use super::links::{Cut, Stream};
 use super::units::{Place, MILLI};
 use super::world::World;
 
+const MTU_BYTES: u64 = 1400;
+
 impl World {
     fn delay(&mut self, from: u64, to: u64) -> u64 {
         let (low, high) = self.profile.delay;
@@ -231,6 +233,10 @@ impl World {
         let waits = if lane == 1 { self.squeeze(at, to, &body) } else { Some(0) };
         let Some(waits) = waits else { return self.not_sent(at, to, &body) };
         let mut arrival = self.now + waits + self.delay(at.0, to);
+        if let Some(until) = self.network.drops_large.get(&(at.0, to)).filter(|_| size_of_message(&body) > MTU_BYTES) {
+            // TCP repeats the packet, and everything later in this lane waits for it.
+            arrival = arrival.max(*until);
+        }
         if self.profile.duplicates > 0.0 && self.draws.link(at.0, to).chance(self.profile.duplicates) {
             let far = if self.draws.link(at.0, to).chance(0.1) { 2000 } else { 50 };
             let late = arrival + self.draws.link(at.0, to).range(0, far * MILLI);
@@ -257,7 +263,12 @@ impl World {
 
     /// Sends a member's report, which can be lost or repeated much later. It delays no other message and has its own
     /// random stream, so the kept scripts do not depend on how often members report (S20, separate random streams).
-    fn send_report(&mut self, from: u64, to: Place, stream: u64, last_arrival: u64, body: PeerMessage) {
+    fn send_report(&mut self, from: u64, to: Place, stream: u64, last_arrival: u64, mut body: PeerMessage) {
+        if let PeerMessage::MemberReport(report) = &mut body {
+            if self.profile.older_reports.contains(&from) {
+                (report.delay, report.traffic, report.backoff) = (None, None, None);
+            }
+        }
         let rng = self.draws.reports(from, to.0);
         let is_lost = rng.chance(self.profile.loss);
         let repeats = rng.chance(self.profile.duplicates.max(self.profile.late));
@@ -281,8 +292,8 @@ impl World {
             | PeerMessage::DigestAnswer(_)
             | PeerMessage::SliceDigest(_)
             | PeerMessage::DiskReport(_)
-            | PeerMessage::MemberReport(_)
             | PeerMessage::RepairNotice(_) => {}
+            PeerMessage::MemberReport(_) => return,
         }
         self.wake(at);
     }
@@ -293,11 +304,7 @@ impl World {
         let now = self.now;
         let Some(narrow) = self.network.narrow.get(&at.0).filter(|n| now < n.until) else { return Some(0) };
         let (rate, room, until) = (narrow.rate.max(1), narrow.room, narrow.until);
-        let size = match body {
-            PeerMessage::Raft(message) => 64 + message.entries.iter().map(|e| 64 + e.data.len() as u64).sum::<u64>(),
-            PeerMessage::Forward(forward) => 64 + prost::Message::encoded_len(forward) as u64,
-            _ => 64,
-        };
+        let size = size_of_message(body);
         let stream = self.life(at)?.streams.get_mut(&to)?;
         let waiting = stream.passed.saturating_sub(now) * rate / MILLI;
         // A message that is alone may be larger than the room.
@@ -346,9 +353,10 @@ impl World {
             PeerMessage::RepairNotice(notice) => life.core.receive_repair_notice(from, notice),
             PeerMessage::DiskReport(report) => life.core.disk.receive_report(from, report),
             PeerMessage::MemberReport(report) => {
+                let is_stopping = report.is_stopping;
                 life.core.receive_report(from, report);
                 // Only a stop acts on a report before the next tick.
-                if !report.is_stopping && !life.core.is_stopping() {
+                if !is_stopping && !life.core.is_stopping() {
                     return;
                 }
             }
@@ -563,6 +571,14 @@ impl World {
     }
 }
 
+fn size_of_message(body: &PeerMessage) -> u64 {
+    match body {
+        PeerMessage::Raft(message) => 64 + message.entries.iter().map(|e| 64 + e.data.len() as u64).sum::<u64>(),
+        PeerMessage::Forward(forward) => 64 + prost::Message::encoded_len(forward) as u64,
+        _ => 64,
+    }
+}
+
 fn copy(body: &PeerMessage) -> PeerMessage {
     match body {
         PeerMessage::Raft(message) => PeerMessage::Raft(message.clone()),
@@ -574,6 +590,6 @@ fn copy(body: &PeerMessage) -> PeerMessage {
         PeerMessage::SliceDigest(digest) => PeerMessage::SliceDigest(digest.clone()),
         PeerMessage::RepairNotice(notice) => PeerMessage::RepairNotice(*notice),
         PeerMessage::DiskReport(report) => PeerMessage::DiskReport(*report),
-        PeerMessage::MemberReport(report) => PeerMessage::MemberReport(*report),
+        PeerMessage::MemberReport(report) => PeerMessage::MemberReport(report.clone()),
     }
 }

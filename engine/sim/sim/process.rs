@@ -171,6 +171,7 @@ impl World {
             sending: BTreeMap::new(),
             contact: None,
             poll_due: false,
+            next_tick: self.now + self.profile.tick,
             deadline_due: false,
             redial_due: false,
             positions: (0, 0, 0, 0),
@@ -226,13 +227,14 @@ impl World {
     pub fn tick(&mut self, at: Place) {
         let (now, wall) = self.clock(at.0);
         let rate = self.hosts[&at.0].rate;
+        let next = self.profile.tick * 1000 / rate;
+        self.report_before_tick(at, next);
         let Some(life) = self.life(at) else { return };
         life.core.begin_turn(now, wall);
         life.core.tick();
         self.check_hung(at);
         self.check_wiped(at);
         self.wake(at);
-        let next = self.profile.tick * 1000 / rate;
         self.after(next, Event::Tick(at));
     }
 
@@ -289,6 +291,9 @@ impl World {
         }
         let told = std::mem::take(&mut actions.events);
         self.hear(id, told);
+        if let Some(handover) = actions.handover {
+            self.note_handover(at, handover);
+        }
         if !actions.writes.is_empty() {
             self.issue_writes(at, actions.writes);
         }
@@ -386,6 +391,7 @@ impl World {
         for event in events {
             self.tell(|| format!("node {id}: {event:?}"));
             if matches!(&event, Told::RoleChanged { role: Role::Leader, .. }) {
+                self.note_new_leader(id);
                 self.elected(id);
             }
             if let Told::MembersChanged { index, voters, learners, addresses } = &event {

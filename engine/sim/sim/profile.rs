@@ -81,6 +81,8 @@ pub enum Kind {
     Stop,
     /// All nodes stop gracefully, in any order.
     FullStop,
+    /// For many seconds, the leader, another node or all nodes are slow, or their links drop large packets.
+    Degrade,
 }
 
 impl Kind {
@@ -203,6 +205,12 @@ pub struct Profile {
     /// The priorities of the first nodes. The others have 0.
     #[serde(default)]
     pub priorities: Vec<i64>,
+    /// The nodes whose reports have only the fields of release 0.6.0.
+    #[serde(default)]
+    pub older_reports: Vec<u64>,
+    /// Whether some faults last long enough to replace a slow leader (S42, choice of leader).
+    #[serde(default)]
+    pub degrades: bool,
     /// The size of each disk in bytes, if it is limited (S38, disk space).
     #[serde(default)]
     pub disk_size: Option<u64>,
@@ -277,6 +285,8 @@ impl Profile {
             steady: false,
             planned: false,
             priorities: Vec::new(),
+            older_reports: Vec::new(),
+            degrades: false,
             disk_size: None,
             sabotage: None,
             client_every: 5 * MILLI,
@@ -421,6 +431,9 @@ impl Profile {
         if !profile.steady {
             profile.draw_restarts(rng);
         }
+        if !profile.steady && !profile.planned && rng.chance(0.08) {
+            profile.draw_degradation(rng);
+        }
         profile
     }
 
@@ -456,6 +469,16 @@ impl Profile {
         if rng.chance(0.15) {
             self.config.trailing_entries = Config::default().trailing_entries;
         }
+    }
+
+    /// Makes the run long and its faults rare, so that a slow leader stays until it is noticed.
+    fn draw_degradation(&mut self, rng: &mut raftify_core::Rng) {
+        (self.degrades, self.turmoil, self.fault_every) = (true, 20 * SECOND, 3 * SECOND);
+        (self.client_every, self.shares[1], self.padding) = (50 * MILLI, 0, 3000);
+        self.config.election_tick = 30;
+        let others: u64 = self.mix.iter().map(|(_, weight)| weight).sum();
+        self.mix.push((Kind::Degrade, others + 1));
+        self.older_reports = (1..=self.nodes).filter(|_| rng.chance(0.15)).collect();
     }
 
     pub fn use_small_disks(&mut self, size: u64) {

@@ -165,9 +165,11 @@ pub fn drawing(seed: u64, profile: Profile, draws: Draws, told: bool) -> World {
 /// Runs a world from its first moment to the last check.
 pub fn live(world: &mut World) -> Summary {
     let end = world.now + world.profile.turmoil;
+    let background = world.background_leader_changes();
     world.run_until(end);
     world.calm();
     finish(world);
+    world.check_leader_changes(background);
     world.summary()
 }
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use raftify_core::founding_digest;
 use raftify_core::types::cluster::{ClusterState, Uid};
+use raftify_core::types::handover::Handover;
 use raftify_core::types::log_state::Identity;
 
 use super::act::Step;
@@ -66,6 +67,10 @@ pub struct World {
     /// Computed only on request, because it is slow.
     pub fingerprint: Option<super::fingerprint::Fingerprint>,
     pub lives: u64,
+    /// The last decision of each term's leader to give up leadership unasked.
+    pub handovers: BTreeMap<u64, Handover>,
+    /// The terms that have had a leader.
+    pub led_terms: Vec<u64>,
     pub(super) queue: BinaryHeap<Reverse<Scheduled>>,
     pub(super) number: u64,
 }
@@ -89,6 +94,8 @@ impl World {
             trace: mix(0, seed),
             fingerprint: None,
             lives: 0,
+            handovers: BTreeMap::new(),
+            led_terms: Vec::new(),
             queue: BinaryHeap::new(),
             number: 0,
         };
@@ -116,6 +123,7 @@ impl World {
             incarnation: None,
             past: Default::default(),
             archive_position: 0,
+            backoff: Default::default(),
         };
         let disk = Disk::new(Image::born(identity, &founding));
         let skew = self.profile.clock_skew;

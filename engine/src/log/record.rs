@@ -12,6 +12,7 @@ use raft::eraftpb::HardState;
 
 use crate::checksum;
 use crate::cluster::{ClusterState, Uid};
+use crate::core::types::member_report::BackoffLevels;
 use crate::entry::{Entries, Entry, EntryContext};
 use crate::log_state::{ClusterRecord, Identity, SnapshotMeta};
 use crate::roll_call::Past;
@@ -157,6 +158,8 @@ struct IdentityBody {
     went_back: String,
     #[prost(uint64, tag = "8")]
     archive_position: u64,
+    #[prost(message, optional, tag = "9")]
+    backoff: Option<BackoffLevels>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -336,6 +339,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
         starts: identity.past.starts.clone(),
         went_back: identity.past.went_back.clone(),
         archive_position: identity.archive_position,
+        backoff: Some(identity.backoff).filter(|levels| levels.revision > 0),
     };
     seal(&Meta::Identity.key(), &body)
 }
@@ -350,8 +354,9 @@ pub(crate) fn decode_identity(value: &[u8]) -> Result<Identity, Fault> {
         return damaged("the identity's incarnation is not 16 bytes");
     }
     let past = Past { starts: body.starts, went_back: body.went_back };
+    let backoff = body.backoff.unwrap_or_default();
     let IdentityBody { node_id, digest, cluster_id, archive_position, .. } = body;
-    Ok(Identity { node_id, directory, digest, cluster_id, incarnation, past, archive_position })
+    Ok(Identity { node_id, directory, digest, cluster_id, incarnation, past, archive_position, backoff })
 }
 
 pub(crate) fn encode_cluster(record: &ClusterRecord) -> Vec<u8> {
@@ -568,6 +573,7 @@ mod tests {
             incarnation: Some(Uid(5)),
             past: Past { starts: vec![3, u64::MAX], went_back: "told by node 2".into() },
             archive_position: 12,
+            backoff: BackoffLevels { revision: 5, speed: 2, priority: 1, last_cause: 2 },
         };
         assert_eq!(decode_identity(&encode_identity(&identity)), Ok(identity.clone()));
         let fresh = Identity { incarnation: None, ..identity.clone() };

@@ -8,7 +8,7 @@ mod outages;
 mod output;
 mod pause;
 mod peers;
-mod program;
+mod slow_members;
 mod storage;
 mod tasks;
 #[cfg(test)]
@@ -48,7 +48,7 @@ use crate::transport::{AnswerSlot, Incoming, Lane, MembersWire, Transport, Trans
 use crate::wire::{Hello, Welcome};
 use outages::Outages;
 use pause::Pause;
-use program::Program;
+use slow_members::SlowMemberLog;
 
 /// The maximum number of inputs per turn. The rest wait for the next turn, so that ticks and messages are not
 /// delayed.
@@ -78,6 +78,7 @@ struct Driver {
     addr: String,
     origin: Instant,
     next_tick: Instant,
+    turn_began: Instant,
     /// Requests that clients sent over the network, by their internal token. Each slot carries the
     /// answer back.
     waiters: HashMap<Token, AnswerSlot>,
@@ -111,7 +112,7 @@ struct Driver {
     announced_cluster: Option<Uid>,
     status_at: Instant,
     commit_timer: CommitTimer,
-    program: Program,
+    slow_members: SlowMemberLog,
     pause: Pause,
     outages: Outages,
     tasks: tasks::Tasks,
@@ -244,6 +245,7 @@ impl Driver {
             sink,
             inbox,
             next_tick: origin + options.config.tick_interval,
+            turn_began: origin,
             addr,
             origin,
             options,
@@ -266,7 +268,7 @@ impl Driver {
             announced_cluster,
             status_at: origin,
             commit_timer: CommitTimer::default(),
-            program: Program::default(),
+            slow_members: SlowMemberLog::default(),
             pause: Pause::default(),
             outages: Outages::default(),
             tasks: Default::default(),
@@ -349,6 +351,9 @@ impl Driver {
             let mut permits = Vec::new();
             let mut unseen = inputs.drain(..);
             self.turn(|driver| {
+                if let Some(late) = driver.turn_began.checked_duration_since(driver.next_tick) {
+                    driver.core.note_late_tick(late);
+                }
                 for frame in frames.drain(..) {
                     driver.receive(frame, &mut permits);
                 }
@@ -371,10 +376,6 @@ impl Driver {
         self.end(left, inbox_receiver).await
     }
 
-    fn now(&self) -> Micros {
-        u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX)
-    }
-
     fn instant(&self, at: Micros) -> Instant {
         self.origin.checked_add(Duration::from_micros(at)).unwrap_or(self.next_tick)
     }
@@ -385,7 +386,8 @@ impl Driver {
         let wall = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX));
-        let now = self.now();
+        self.turn_began = Instant::now();
+        let now = u64::try_from(self.turn_began.duration_since(self.origin).as_micros()).unwrap_or(u64::MAX);
         let turned = catch_unwind(AssertUnwindSafe(|| {
             self.core.begin_turn(now, wall);
             feed(self);
@@ -444,7 +446,8 @@ impl Driver {
     }
 
     fn tick(&mut self) {
-        let now = Instant::now();
+        // If the process is paused during this turn, the next turn finds its tick late.
+        let now = self.turn_began;
         if now < self.next_tick {
             self.core.expire();
             return;
@@ -459,11 +462,14 @@ impl Driver {
         if self.sink.has_no_queries() {
             self.core.queries_taken();
         }
+        self.core.note_application_wait(self.sink.untaken().unwrap_or_default());
+        for peer in self.transport.take_partial_senders() {
+            self.core.note_partial_message(peer);
+        }
         self.core.tick();
         if self.retiring.is_some() {
             self.core.transfer_before_close(false);
         }
-        self.watch_program();
         self.watch_members();
         self.log_disk_state();
         self.backups.tick(&mut self.core);
@@ -528,6 +534,9 @@ impl Driver {
             let _ = self.threads.log.send(write);
         }
         self.post(actions.messages);
+        if let Some(handover) = actions.handover {
+            self.log_handover(handover);
+        }
         for event in &actions.events {
             self.tasks.observe(event);
         }
@@ -663,6 +672,7 @@ impl Driver {
             status.leader_id = None;
             status.uptime = None;
             status.failing_tasks.clear();
+            status.slow_members.clear();
             for peer in status.peers.values_mut() {
                 (peer.connected, peer.match_index, peer.lag) = (false, None, None);
             }

@@ -239,6 +239,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
             incarnation: None,
             past: Default::default(),
             archive_position: 0,
+            backoff: Default::default(),
         };
         let (hard_state, cluster, snapshot) = new_log(&founding);
         Ok(NewLog { identity, cluster, hard_state, snapshot })
@@ -441,6 +442,7 @@ mod tests {
                 incarnation: named.cluster.incarnation(),
                 past: Default::default(),
                 archive_position: 0,
+                backoff: Default::default(),
             },
             hard_state: HardState { term: 2, vote: 0, commit: 40 },
             cluster: ClusterRecord { index: 40, cluster: named.cluster.clone() },

@@ -1,6 +1,7 @@
 //! The options for starting a node, and the trait through which the node reports to the application.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::cluster::NodeId;
 use crate::config::Config;
@@ -41,9 +42,9 @@ pub trait Sink: Send + Sync + 'static {
     fn log(&self, record: LogRecord);
     /// The minimum log level. Records below it are not created.
     fn log_level(&self) -> slog::Level;
-    /// Reports whether the application is consuming this sink's queue. While items are queued, returns a number
-    /// that changes whenever one is consumed. Returns `None` if the queue is empty, or if the sink cannot tell.
-    fn untaken(&self) -> Option<u64> {
+    /// Returns for how long items have been queued without the application consuming any. Returns `None` if the
+    /// queue is empty, or if the sink cannot tell.
+    fn untaken(&self) -> Option<Duration> {
         None
     }
     /// Whether [`Self::untaken`] can tell.

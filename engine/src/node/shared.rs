@@ -60,6 +60,7 @@ impl NodeShared {
             certificate_renewal_due: None,
             replies: None,
             shares: Vec::new(),
+            slow_members: Vec::new(),
             failing_tasks: Vec::new(),
         };
         NodeShared {

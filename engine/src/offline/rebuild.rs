@@ -263,6 +263,7 @@ fn build(
             incarnation: Some(number),
             past: Default::default(),
             archive_position: 0,
+            backoff: Default::default(),
         };
         Ok(NewLog {
             identity,

@@ -237,6 +237,11 @@ impl Transport {
         self.peers.values().map(queued).max().unwrap_or(0)
     }
 
+    /// Returns the peers from which a part of a large frame has arrived since the last call.
+    pub fn take_partial_senders(&self) -> impl Iterator<Item = NodeId> {
+        std::mem::take(&mut *lock(&self.local.shared.partial_senders)).into_iter()
+    }
+
     /// The lowest index that an open log stream has last asked for.
     pub fn lowest_log_cursor(&self) -> Option<u64> {
         self.local.shared.log_cursors.lowest()

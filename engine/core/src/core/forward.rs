@@ -30,6 +30,7 @@ impl Core {
         if !self.peers.listens_to(&self.local, &self.consensus, from) {
             return;
         }
+        self.transfers.ranking.traffic.forward_received(from, &forward);
         if forward.to_start != self.local.start {
             // The forward was meant for an earlier process of this node, which may have accepted it. Only
             // that process could report otherwise (S15, three outcomes; seed 700489).

@@ -10,7 +10,8 @@ use crate::types::status::Event;
 
 impl Core {
     /// Whether raft's clock, and so the election timer, is running. It always runs on a leader and never on a
-    /// removed or sealed node. Any other node first waits for five things:
+    /// removed or sealed node. Any other node first waits for six things:
+    /// - the others' campaigns, if it has stepped down for lack of progress (S42, choice of leader);
     /// - a responsive disk (S4, hung disk);
     /// - a majority of initial members with fresh directories (S11, cluster bootstrap);
     /// - its entire log to be durable, because a voter that wins immediately must not lead with entries that
@@ -23,6 +24,7 @@ impl Core {
         }
         self.local.removed.is_none()
             && !self.is_sealed()
+            && !self.transfers.ranking.delays_campaign(&self.local)
             && !self.writes.hung()
             && self.consensus.is_log_durable()
             && self.peers.may_take_part(&self.local, &self.consensus)
@@ -56,7 +58,7 @@ impl Core {
         self.program.is_held_back()
             || self.disk.state() >= DiskState::Short
             || self.is_stopping()
-            || self.transfers.ranking.is_behind(self.applied())
+            || self.transfers.ranking.campaigns_last(&self.local, self.applied())
     }
 
     pub(super) fn note_role(&mut self) {
@@ -103,11 +105,5 @@ impl Core {
     pub fn transfer_before_close(&mut self, may_drain: bool) -> BeforeClose {
         let is_busy = may_drain && self.prepare.is_busy(&self.pipeline);
         self.transfers.before_close(&self.local, &mut self.consensus, &self.peers, is_busy)
-    }
-
-    /// Transfers leadership to a voter that is not in `excluded`, because this node cannot serve. Call it on every
-    /// tick while that lasts. Returns the target if it has started a transfer.
-    pub fn hand_over(&mut self, excluded: &[NodeId]) -> Option<NodeId> {
-        self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, excluded)
     }
 }

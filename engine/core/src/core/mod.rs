@@ -6,6 +6,7 @@ mod committed;
 mod divergence;
 mod forward;
 mod graceful_stop;
+mod handover;
 mod handshake;
 mod leadership;
 mod machine;
@@ -119,8 +120,6 @@ pub struct Core {
     pub failing_tasks: Vec<FailingTask>,
     /// Set by the driver. The core reports to it what it holds, and shows it in the status.
     pub budget: Option<Budget>,
-    /// Set by the driver while the application accepts no work.
-    pub is_program_hung: bool,
     /// Set by the driver while it passes on a frame that the budget had no room for.
     pub is_over_budget: bool,
     /// Set by the driver while clients follow the log: the index up to which all of them have read it. Compaction spares

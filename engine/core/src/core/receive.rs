@@ -137,6 +137,9 @@ impl Core {
     /// missed (`requests::resend`).
     pub fn connected(&mut self, peer: NodeId, connected: bool) {
         self.peers.set_connected(peer, connected);
+        if peer == self.consensus.leader_id() {
+            self.transfers.ranking.traffic.sent_forward = 0;
+        }
         self.snapshots.cheaper_catch_up.stream_changed(peer);
         self.are_reports_due = true;
         let repeats = !known_bugs::on(Bug::WaitsAfterReset);

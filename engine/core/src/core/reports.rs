@@ -6,13 +6,14 @@ use crate::graceful_stop::{releases_members, GracefulStop};
 use crate::repair::pending_repair;
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskState;
-use crate::types::member_report::MemberReport;
+use crate::types::member_report::{MemberReport, TrafficReport};
 
 impl Core {
     pub fn receive_report(&mut self, from: NodeId, report: MemberReport) {
         if self.local.failed.is_none() && self.peers.listens_to(&self.local, &self.consensus, from) {
-            self.peers.receive_report(&self.local, from, report);
             self.snapshots.archive_position.advance_to(report.archive_position);
+            self.transfers.ranking.backoff.adopt_if_newer(self.local.now, report.backoff.unwrap_or_default());
+            self.peers.receive_report(&self.local, from, report);
             if self.peers.is_stopping(from) {
                 self.transfers.abort_transfer_to(&mut self.consensus, from);
             }
@@ -35,12 +36,21 @@ impl Core {
         let archive_position = self.snapshots.archive_position;
         let is_archived = self.archived_index.is_some() || archive_position.needs_log(&self.consensus);
         let dropped = self.stop.as_ref().map(GracefulStop::dropped_command).unwrap_or_default();
+        let ranking = &self.transfers.ranking;
+        let traffic = TrafficReport {
+            reaches: self.peers.reached_members(&self.local).collect(),
+            busy_ticks: ranking.traffic.busy_ticks,
+            sent_forward: ranking.traffic.sent_forward,
+        };
         let report = MemberReport {
             start: self.local.start,
             applied_index: self.applied(),
             priority: self.local.config.priority,
             can_serve: self.can_serve(),
-            has_stepped_down: self.transfers.ranking.has_stepped_down,
+            has_stepped_down: ranking.has_stepped_down,
+            delay: ranking.delays.delay(),
+            traffic: Some(traffic),
+            backoff: Some(ranking.backoff.levels()),
             needs_entries: is_archived || self.requests.awaits_entries(),
             is_stopping: self.is_stopping(),
             archive_position: archive_position.index(),
@@ -55,12 +65,12 @@ impl Core {
             let releases = releases_voters || (consensus.is_leader() && local.cluster.is_learner(id));
             let released = peers.report(id).filter(|theirs| theirs.is_stopping && releases);
             let released_start = released.map_or(0, |theirs| theirs.start);
-            peers.send_report(local, consensus, out, id, MemberReport { released_start, ..report });
+            peers.send_report(local, consensus, out, id, MemberReport { released_start, ..report.clone() });
         }
     }
 
     fn can_serve(&self) -> bool {
-        !self.is_program_hung
+        !self.transfers.ranking.is_application_hung(&self.local)
             && !self.program.is_held_back()
             && !needs_switch(&self.local)
             && !self.writes.hung()

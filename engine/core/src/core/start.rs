@@ -246,7 +246,6 @@ impl Core {
             connection_errors: Default::default(),
             failing_tasks: Vec::new(),
             budget: None,
-            is_program_hung: false,
             is_over_budget: false,
             archived_index: None,
             backup_wanted: None,

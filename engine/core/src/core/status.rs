@@ -165,6 +165,7 @@ impl Core {
                 .chain(self.disk.shares(&self.local))
                 .chain(self.local.config.shares.iter().cloned())
                 .collect(),
+            slow_members: self.transfers.ranking.slow_members(&self.local, &self.peers),
             failing_tasks: self.failing_tasks.clone(),
         }
     }

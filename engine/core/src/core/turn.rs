@@ -8,7 +8,6 @@ use crate::known_bugs::{self, Bug};
 use crate::replication::fetches::resume_sending;
 use crate::requests::operation::Operation;
 use crate::requests::INTERNAL_TOKEN;
-use crate::types::disk::DiskState;
 use crate::types::entry_kind::EntryKind;
 
 impl Core {
@@ -42,7 +41,7 @@ impl Core {
     /// Handles one tick of the configured interval: elections, heartbeats, and the node's own
     /// housekeeping.
     pub fn tick(&mut self) {
-        self.writes.watch_disk(&self.local, &mut self.consensus, &mut self.out);
+        self.writes.watch_disk(&self.local, &mut self.out);
         if self.local.removed.is_some() && self.consensus.leader_id() != 0 {
             // A removed node does not tick, so it would trust its last leader forever and never grant a vote.
             // Forget that leader: a member that lost the removal in a crash needs this vote.
@@ -54,13 +53,7 @@ impl Core {
             self.failover.note_timeout(&self.local, &self.consensus, &self.peers, campaigns_last, leader);
         }
         self.disk.mark_stale();
-        // The running command's temporary files may be what makes the leader short, and would do so on the next one too.
-        let is_working = self.prepare.is_running_command() && self.disk.state() != DiskState::Paused;
-        if let Some(unfit) = self.disk.unfit_successors().filter(|_| !is_working) {
-            self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, unfit);
-        }
-        let applied_index = self.applied();
-        self.transfers.tick(&self.local, &mut self.consensus, &self.peers, applied_index);
+        self.tick_ranking();
         self.are_reports_due = true;
         self.tick_requests();
         self.queries.tick(&self.local, &mut self.requests, &mut self.out);
@@ -153,6 +146,7 @@ impl Core {
             for message in self.commit_coalescer.take_due_commits(&self.local, &self.consensus) {
                 self.send_now(message);
             }
+            self.time_disk_and_commands();
             self.consensus.report_unsent();
             self.announced_checks.update(&self.local, &self.peers, &mut self.out);
             if let Some(budget) = &self.budget {

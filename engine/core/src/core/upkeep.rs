@@ -5,7 +5,6 @@ use prost::Message as _;
 use super::propose::Proposed;
 use super::Core;
 use crate::compatibility::needs_switch;
-use crate::machine_versions::voters_without_version;
 use crate::membership::change::Change;
 use crate::switch::Step;
 use crate::types::cluster::Member;
@@ -41,14 +40,9 @@ impl Core {
         }
     }
 
-    /// Transfers leadership if this node is held back, and otherwise activates the next version if configured
-    /// to. Called on every tick.
+    /// Activates the next version if configured to. Called on every tick.
     pub(super) fn tick_versions(&mut self) {
-        if !self.consensus.is_leader() {
-            return;
-        }
-        if self.program.is_held_back() || needs_switch(&self.local) {
-            self.hand_over(&voters_without_version(&self.local, &self.peers));
+        if !self.consensus.is_leader() || self.program.is_held_back() || needs_switch(&self.local) {
             return;
         }
         let (term, next) = (self.consensus.term(), self.local.cluster.machine_version().number.saturating_add(1));

@@ -72,14 +72,6 @@ impl Core {
                 self.snapshots.awaits_repair_snapshot(&self.local, &self.consensus, &self.pipeline, &self.repairs)
             });
         self.repairs.ask_members(&self.local, &self.consensus, &self.peers, &self.pipeline, &mut self.out, donor);
-        // A leader that cannot save its backup applies nothing, so its clients would wait for ever.
-        if self.repairs.failure.is_some() {
-            let voters = self.local.cluster.voters.iter().copied();
-            let unfinished: Vec<NodeId> = voters
-                .filter(|id| !self.repairs.has_finished(&self.local, &self.consensus, &self.pipeline, *id))
-                .collect();
-            self.hand_over(&unfinished);
-        }
     }
 
     pub fn receive_repair_notice(&mut self, from: NodeId, notice: RepairNotice) {

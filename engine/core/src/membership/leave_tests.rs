@@ -46,6 +46,7 @@ fn joining_within(timeout: Timeout) -> Core {
         cluster_id: "c".into(),
         past: Default::default(),
         archive_position: 0,
+        backoff: Default::default(),
     };
     let mut core = Core::new(CoreOptions { initial: BTreeMap::new(), ..options(log) }).unwrap();
     core.become_member(JOIN, &ticket(), timeout);

@@ -39,6 +39,7 @@ fn joined(known_digest: u64) -> Core {
         cluster_id: "ours".into(),
         past: Default::default(),
         archive_position: 0,
+        backoff: Default::default(),
     };
     Core::new(CoreOptions { initial: BTreeMap::new(), ..options(log) }).unwrap()
 }

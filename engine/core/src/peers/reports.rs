@@ -16,6 +16,7 @@ const MAX_MISSING_ENTRIES: u64 = 1000;
 #[derive(Default)]
 pub(super) struct Reports {
     received: BTreeMap<NodeId, MemberReport>,
+    received_at: BTreeMap<NodeId, Micros>,
     /// The last report on the current stream to each member, without its sequence number, and when it was sent.
     sent: BTreeMap<NodeId, (MemberReport, Micros)>,
     sequence: u64,
@@ -44,10 +45,12 @@ impl PeerTable {
         let is_outdated = |known: &MemberReport| known.start == report.start && known.sequence >= report.sequence;
         let is_of_other_start = self.is_connected(from) && self.report(from).is_some_and(|it| it.start != report.start);
         if !is_of_other_start && !self.reports.received.get(&from).is_some_and(is_outdated) {
-            self.reports.received.insert(from, report);
             self.reports.applied_at_connection.entry(from).or_insert(report.applied_index);
+            self.reports.received.insert(from, report);
+            self.reports.received_at.insert(from, local.now);
         }
         self.reports.received.retain(|id, _| local.cluster.member(*id).is_some());
+        self.reports.received_at.retain(|id, _| local.cluster.member(*id).is_some());
     }
 
     /// Sends a report if it has news for this member. It is also repeated once per election timeout, because messages
@@ -61,17 +64,33 @@ impl PeerTable {
         report: MemberReport,
     ) {
         // The other fields change all the time, and only a leader reads them.
-        let for_all = |report: &MemberReport| (report.is_stopping, report.released_start, report.archive_position);
+        let for_all = |report: &MemberReport| {
+            (report.is_stopping, report.released_start, report.archive_position, report.backoff)
+        };
         let is_news = |last: &MemberReport| match to == consensus.leader_id() {
             true => *last != report,
             false => for_all(last) != for_all(&report),
         };
         let is_due = self.reports.sent.get(&to).is_none_or(|(last, at)| is_news(last) || !local.is_recent(*at));
-        if is_due && self.is_connected(to) && self.listens_to(local, consensus, to) {
-            self.reports.sent.insert(to, (report, local.now));
+        // The leader must also learn that only the connection for heartbeats is up.
+        let may_arrive = self.is_connected(to) || (to == consensus.leader_id() && self.report(to).is_some());
+        if is_due && may_arrive && self.listens_to(local, consensus, to) {
+            self.reports.sent.insert(to, (report.clone(), local.now));
             self.reports.sequence = self.reports.sequence.saturating_add(1);
             out.send(to, PeerMessage::MemberReport(MemberReport { sequence: self.reports.sequence, ..report }));
         }
+    }
+
+    /// Whether a member is connected, and has not gone silent. Followers exchange nothing but reports, so for a release
+    /// without them the connection must do.
+    pub(crate) fn reaches(&self, local: &Local, id: NodeId) -> bool {
+        let Some(info) = self.info(id).filter(|info| info.connected) else { return false };
+        let reported_at = self.report(id).and(self.reports.received_at.get(&id));
+        reported_at.is_none_or(|at| local.now.saturating_sub(info.at.max(*at)) <= local.stall_timeout())
+    }
+
+    pub(crate) fn reached_members<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = NodeId> + 'a {
+        local.cluster.member_ids().filter(|id| self.reaches(local, *id))
     }
 
     /// Whether a member was far ahead of `applied_index` when it connected. Its later reports do not count, because

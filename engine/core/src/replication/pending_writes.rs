@@ -51,6 +51,8 @@ pub(crate) struct PendingWrites {
     extra: Option<LogWrite>,
     extra_named: Option<(Arc<SnapshotMeta>, u64)>,
     hung: bool,
+    /// How often the disk has reported writes as durable.
+    syncs: u64,
     /// The last index of the newest write with entries.
     newest_index: u64,
 }
@@ -87,6 +89,19 @@ impl PendingWrites {
         self.cluster_dirty
             || core_applied.saturating_sub(self.saved_cluster_index) >= CLUSTER_INDEX_LAG
             || self.applied_bytes >= CLUSTER_INDEX_BYTES
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    pub fn syncs(&self) -> u64 {
+        self.syncs
+    }
+
+    /// Takes a pause of the whole process out of the age of the writes in flight.
+    pub fn discount_pause(&mut self, pause: Micros) {
+        self.in_flight.iter_mut().for_each(|write| write.issued = write.issued.saturating_add(pause));
     }
 
     pub fn hung(&self) -> bool {
@@ -205,6 +220,7 @@ impl PendingWrites {
 
     /// Records that the disk has completed a write, and so is not hung.
     pub(crate) fn disk_responded(&mut self, out: &mut Actions) {
+        self.syncs = self.syncs.saturating_add(1);
         if std::mem::take(&mut self.hung) {
             out.events.push(Event::DiskRecovered);
         }
@@ -212,16 +228,13 @@ impl PendingWrites {
 
     /// Detects a hung disk. A leader with a hung disk steps down, and does not campaign until a write
     /// completes (S4, hung disk).
-    pub(crate) fn watch_disk(&mut self, local: &Local, consensus: &mut Consensus, out: &mut Actions) {
+    pub(crate) fn watch_disk(&mut self, local: &Local, out: &mut Actions) {
         let limit = micros(local.config.hung_write_after());
         let Some(oldest) = self.in_flight.front() else { return };
         let age = local.now.saturating_sub(oldest.issued);
         if age > limit && !self.hung {
             self.hung = true;
             out.events.push(Event::DiskHung { millis: age / 1000 });
-            if self.must_step_down_for_disk(consensus) {
-                consensus.step_down();
-            }
         }
     }
 

@@ -103,6 +103,12 @@ impl Forwards {
         self.held.clear();
     }
 
+    /// The number of the newest forward that is on its way to the leader of `term`, or awaits its answer.
+    pub(crate) fn newest_unanswered(&self, term: u64) -> Option<u64> {
+        let (number, sent) = self.sent.last_key_value()?;
+        (sent.message.term == term && !sent.needs_resend).then_some(*number)
+    }
+
     /// Takes the forward that an answer belongs to, unless it has had an answer before.
     pub(crate) fn take_answered(&mut self, number: u64, now: Micros) -> Option<SentForward> {
         let was_oldest = self.sent.keys().next() == Some(&number);

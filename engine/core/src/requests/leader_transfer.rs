@@ -23,6 +23,7 @@ use crate::peers::table::PeerTable;
 use crate::ranking::Ranking;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::handover::Handover;
 use crate::types::prepare::PrepareMode;
 use crate::types::request::Reply;
 
@@ -171,37 +172,27 @@ impl Transfers {
         }
     }
 
-    /// Updates the ranking, and begins a transfer if another voter should lead.
-    pub(crate) fn tick(&mut self, local: &Local, consensus: &mut Consensus, peers: &PeerTable, applied_index: u64) {
-        self.ranking.tick(local, consensus, peers, applied_index);
-        if self.drain.is_none() && self.may_transfer_unasked(local, consensus) {
-            if let Some(voter) = self.ranking.choose_replacement(local, consensus, peers, applied_index) {
-                // This fails only for a target that is not an available voter.
-                let _ = self.transfer_leadership(local, consensus, peers, voter, Cause::Ranking);
-            }
-        }
-    }
-
-    fn may_transfer_unasked(&self, local: &Local, consensus: &Consensus) -> bool {
+    pub(crate) fn may_transfer_unasked(&self, local: &Local, consensus: &Consensus) -> bool {
         // A transfer blocks proposals for up to an election timeout, so accept them for as long before the next one.
         let is_due = self.last_begun_at.is_none_or(|at| local.now.saturating_sub(at) >= local.grace());
         consensus.is_leader() && consensus.transferee().is_none() && is_due
     }
 
+    /// Carries out the ranking's decision.
     pub(crate) fn hand_over(
         &mut self,
         local: &Local,
         consensus: &mut Consensus,
         peers: &PeerTable,
-        excluded: &[NodeId],
-    ) -> Option<NodeId> {
-        if !self.may_transfer_unasked(local, consensus) {
-            return None;
+        handover: Handover,
+    ) {
+        let Some(successor) = handover.successor else { return consensus.step_down() };
+        // This fails only for a target that is not an available voter.
+        let _ = self.transfer_leadership(local, consensus, peers, successor, Cause::Ranking);
+        if !handover.reason.is_optional() {
+            // A leader that cannot serve could not finish its open transaction.
+            self.finish_drain(local, consensus, false);
         }
-        let successor = self.ranking.successor(local, consensus, peers, excluded).ok()?;
-        let target = self.transfer_leadership(local, consensus, peers, successor, Cause::Ranking).ok()?;
-        self.finish_drain(local, consensus, false);
-        Some(target)
     }
 
     /// Begins the transfer of a closing node, unless it first waits for the prepare step, which `is_busy`.

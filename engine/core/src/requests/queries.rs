@@ -212,6 +212,10 @@ impl Requests {
 }
 
 impl Queries {
+    pub(crate) fn is_any_running(&self) -> bool {
+        !self.asked.is_empty()
+    }
+
     /// The bytes of the queries that the application has been given.
     pub fn asked_bytes(&self) -> u64 {
         self.bytes

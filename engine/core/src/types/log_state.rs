@@ -7,6 +7,7 @@ use raft::eraftpb::HardState;
 
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::entry::Entry;
+use crate::types::member_report::BackoffLevels;
 use crate::types::roll_call::Past;
 
 /// The index of the bootstrap snapshot. A new cluster's log starts after it, so a node that joins later
@@ -31,6 +32,8 @@ pub struct Identity {
     pub past: Past,
     /// An index that an archiver of the cluster has read, or 0. It may lag a little (S43, cheaper catch-up).
     pub archive_position: u64,
+    /// The cluster's backoff for handovers (S42, choice of leader).
+    pub backoff: BackoffLevels,
 }
 
 /// The description of a snapshot. The log continues right after its index.

@@ -1,7 +1,7 @@
 //! What a member regularly tells the others about itself. Releases up to 0.5.0 neither send nor read it.
 
 /// The input for a graceful stop (S41), for the choice of leader (S42) and for the cheaper catch-up (S43).
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct MemberReport {
     /// The sender's start number.
     #[prost(uint64, tag = "1")]
@@ -36,4 +36,78 @@ pub struct MemberReport {
     /// The term of the leader that sent that command.
     #[prost(uint64, tag = "12")]
     pub dropped_in_term: u64,
+    /// Unknown in the first seconds of a start. Releases up to 0.6.0 send neither this nor the next two fields.
+    #[prost(message, optional, tag = "20")]
+    pub delay: Option<Delay>,
+    #[prost(message, optional, tag = "21")]
+    pub traffic: Option<TrafficReport>,
+    #[prost(message, optional, tag = "22")]
+    pub backoff: Option<BackoffLevels>,
+}
+
+/// How long a member's work has waited in the last seconds.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Delay {
+    /// Without the delays during its snapshots.
+    #[prost(uint64, tag = "1")]
+    pub median_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub upper_quartile_ms: u64,
+    #[prost(enumeration = "DelayCause", tag = "3")]
+    pub cause: i32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum DelayCause {
+    Process = 0,
+    Disk = 1,
+    Application = 2,
+}
+
+impl DelayCause {
+    pub fn name(self) -> &'static str {
+        match self {
+            DelayCause::Process => "process",
+            DelayCause::Disk => "disk",
+            DelayCause::Application => "application",
+        }
+    }
+}
+
+/// What passes between a member and the others.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct TrafficReport {
+    /// The members that it is connected to, and has recently heard from.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub reaches: Vec<u64>,
+    /// Counts the ticks at which it was receiving, storing or applying entries.
+    #[prost(uint64, tag = "2")]
+    pub busy_ticks: u64,
+    /// The number of a forward that it has sent on its current stream to the leader, or 0.
+    #[prost(uint64, tag = "3")]
+    pub sent_forward: u64,
+}
+
+/// How often leadership has recently moved for speed and for priority.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+pub struct BackoffLevels {
+    /// Rises with each change. The highest one counts.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(uint32, tag = "2")]
+    pub speed: u32,
+    #[prost(uint32, tag = "3")]
+    pub priority: u32,
+    #[prost(enumeration = "BackoffCause", tag = "4")]
+    pub last_cause: i32,
+}
+
+/// The reason for the handover that last raised the backoff.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum BackoffCause {
+    SlowWork = 0,
+    SlowDisk = 1,
+    Priority = 2,
 }

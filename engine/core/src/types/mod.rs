@@ -14,6 +14,7 @@ pub mod entry;
 pub(crate) mod entry_context;
 pub(crate) mod entry_kind;
 pub mod error;
+pub mod handover;
 pub mod ids;
 pub mod incoming_message;
 pub mod key_text;

@@ -124,6 +124,9 @@ pub struct Status {
     /// older node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shares: Vec<ShareStatus>,
+    /// The members that are much slower than a voter (S42, choice of leader).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slow_members: Vec<SlowMember>,
     /// The background tasks that keep failing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_tasks: Vec<FailingTask>,
@@ -137,6 +140,15 @@ pub struct FailingTask {
     pub failures: u64,
     /// Why it last failed, and what to do about it.
     pub reason: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct SlowMember {
+    pub node_id: NodeId,
+    /// `disk`, `application` or `process`.
+    pub cause: String,
+    /// In seconds.
+    pub delay: f64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

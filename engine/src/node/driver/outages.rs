@@ -198,8 +198,8 @@ fn absent(status: &Status, id: NodeId, peer: &PeerStatus, away: Duration) -> Str
 }
 
 impl Driver {
-    /// Reports changes in the other members' connectivity. A closing node skips this, because the whole cluster may be
-    /// shutting down.
+    /// Reports changes in the other members' connectivity and speed. A closing node skips this, because the whole
+    /// cluster may be shutting down.
     pub(super) fn watch_members(&mut self) {
         if self.retiring.is_some() {
             return;
@@ -208,6 +208,10 @@ impl Driver {
         let said = self.outages.look(&lock(&self.shared.status), tick);
         for (level, text) in said {
             self.log(level, "raft", || text);
+        }
+        let messages = self.slow_members.update(self.origin.elapsed(), &lock(&self.shared.status).slow_members);
+        for text in messages {
+            self.log(Level::Warning, "raft", || text);
         }
         for event in std::mem::take(&mut self.outages.events) {
             self.emit(event);
@@ -266,6 +270,7 @@ mod tests {
             certificate_renewal_due: None,
             replies: None,
             shares: vec![],
+            slow_members: vec![],
             failing_tasks: vec![],
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Driver;
+use crate::core::types::handover::{Handover, Reason};
 use crate::error::{Committed, Error, ErrorCode};
 use crate::request::{Completion, Reply, FIRST_INTERNAL_TOKEN};
 use crate::status::{Event, Status};
@@ -12,6 +13,9 @@ use crate::sys::locks::lock;
 use crate::transport::MembersWire;
 use crate::verification::{Difference, Group, ReplacedState};
 use crate::Uid;
+
+/// How long the application may take no work before clients hear of it.
+const BLOCKED_AFTER: Duration = Duration::from_millis(300);
 
 /// Returns the log message for a difference between the members' states.
 fn describe(Difference { label, index, groups }: &Difference) -> String {
@@ -162,12 +166,27 @@ impl Driver {
         }
     }
 
+    pub(super) fn log_handover(&self, handover: Handover) {
+        let level = match handover.reason {
+            Reason::Priority | Reason::InheritedBacklog => slog::Level::Info,
+            // These problems have their own messages.
+            Reason::HungDisk | Reason::ShortDisk | Reason::MissingVersion | Reason::FailedRepair => slog::Level::Info,
+            _ => slog::Level::Warning,
+        };
+        self.log(level, "raft", || handover.to_string());
+    }
+
     /// Logs an event, and sends it to the sink.
     pub(super) fn emit(&self, event: Event) {
         if let Some((level, target, message)) = log_line(&event) {
             self.log(level, target, || message);
         }
         self.sink.event(event);
+    }
+
+    /// Whether the application has stopped taking work, or `None` if the sink cannot tell.
+    fn is_program_blocked(&self) -> Option<bool> {
+        self.sink.reports_untaken().then(|| self.core.application_wait() >= BLOCKED_AFTER)
     }
 
     fn members_for_clients(&self, status: &Status) -> MembersWire {

@@ -79,7 +79,7 @@ fn time_in_which_the_process_was_paused_is_not_made_up_for() {
         driver.options.config.tick_interval = Duration::from_nanos(1);
         driver.next_tick = driver.origin;
         let now = Instant::now();
-        driver.tick();
+        driver.turn(Driver::tick);
         assert!(driver.next_tick > now);
     });
 }
@@ -295,8 +295,8 @@ impl Sink for Hangs {
     fn log_level(&self) -> slog::Level {
         slog::Level::Critical
     }
-    fn untaken(&self) -> Option<u64> {
-        Some(1)
+    fn untaken(&self) -> Option<Duration> {
+        Some(Duration::MAX)
     }
     fn started(&self, _: &str) {}
     fn closed(&self, _: Result<()>) {}
@@ -319,8 +319,7 @@ fn a_leader_whose_program_hangs_hands_over_and_one_without_a_successor_leads_on(
                     _ => false,
                 }));
             }
-            // The first tick has no earlier value to compare with.
-            assert_eq!(told, [false, false, false, hands_over, hands_over]);
+            assert_eq!(told, [false, false, hands_over, hands_over, hands_over]);
             assert!(driver.core.is_leader());
         }
     });

@@ -11,14 +11,15 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::snapshot;
-use crate::budget::{Budget, FrameCharge};
+use crate::budget::FrameCharge;
 use crate::cluster::NodeId;
+use crate::sys::locks::lock;
 use crate::transport::protocol::limited_body::LimitedBody;
 use crate::transport::protocol::limits;
 use crate::transport::protocol::message_stream::MessageReader;
 use crate::transport::protocol::methods::CONTROL_BYTES;
 use crate::transport::state::inbound::Inbound;
-use crate::transport::state::shared::Registration;
+use crate::transport::state::shared::{Registration, TransportShared};
 use crate::transport::types::incoming::{Incoming, Permit};
 use crate::transport::types::lane::Lane;
 use crate::wire::{Hello, StreamKind, Verdict};
@@ -95,7 +96,7 @@ async fn receive_frames(
         let message = tokio::select! {
             biased;
             _ = &mut registration.replaced => return Err(Status::aborted("a newer stream replaced it")),
-            message = next_frame(&mut inbound.stream, lane, &inbound.shared.config.budget) => message?,
+            message = next_frame(&mut inbound.stream, from, lane, &inbound.shared) => message?,
             () = inbound.answers.closed() => return Ok(()),
         };
         let Some((message, charge)) = message else { return Ok(()) };
@@ -120,13 +121,19 @@ async fn receive_frames(
 /// Reads a frame, once the budget has room for it. Returns `None` at the end of the stream.
 async fn next_frame(
     stream: &mut MessageReader<LimitedBody>,
+    from: NodeId,
     lane: Lane,
-    budget: &Budget,
+    shared: &TransportShared,
 ) -> Result<Option<(Bytes, Option<FrameCharge>)>, Status> {
     let Some(length) = stream.next_length().await? else { return Ok(None) };
     let charge = match lane {
         Lane::Control => None,
-        Lane::Bulk => Some(poll_fn(|cx| budget.poll_frame(length, cx.waker())).await),
+        Lane::Bulk => Some(poll_fn(|cx| shared.config.budget.poll_frame(length, cx.waker())).await),
     };
-    Ok(stream.message().await?.map(|message| (message, charge)))
+    let on_part = || {
+        if lane == Lane::Bulk {
+            lock(&shared.partial_senders).insert(from);
+        }
+    };
+    Ok(stream.message_with_progress(on_part).await?.map(|message| (message, charge)))
 }

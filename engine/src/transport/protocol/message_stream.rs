@@ -95,7 +95,7 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
     /// Cancelling the call loses nothing.
     pub async fn next_length(&mut self) -> Result<Option<usize>, Status> {
         if self.length.is_none() {
-            let Some(mut prefix) = self.read(PREFIX).await? else { return Ok(None) };
+            let Some(mut prefix) = self.read(PREFIX, || {}).await? else { return Ok(None) };
             if prefix.get_u8() != 0 {
                 return Err(Status::invalid_argument("compressed messages are not supported"));
             }
@@ -111,14 +111,19 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
 
     /// Returns the next message, or `None` at the end of the stream. Cancelling the call loses nothing.
     pub async fn message(&mut self) -> Result<Option<Bytes>, Status> {
+        self.message_with_progress(|| {}).await
+    }
+
+    /// Like [`Self::message`], but calls `on_part` for each part of the message that arrives after its first.
+    pub async fn message_with_progress(&mut self, on_part: impl FnMut()) -> Result<Option<Bytes>, Status> {
         let Some(length) = self.next_length().await? else { return Ok(None) };
-        let Some(mut message) = self.read(length).await? else { return Ok(None) };
+        let Some(mut message) = self.read(length, on_part).await? else { return Ok(None) };
         self.length = None;
         envelope::open(&mut message).map(Some)
     }
 
     /// Fills the buffer to `length` bytes, and takes it. Returns `None` at the end of the stream.
-    async fn read(&mut self, length: usize) -> Result<Option<Bytes>, Status> {
+    async fn read(&mut self, length: usize, mut on_part: impl FnMut()) -> Result<Option<Bytes>, Status> {
         self.buffer.reserve(length.saturating_sub(self.buffer.len()));
         loop {
             let count = length.saturating_sub(self.buffer.len()).min(self.chunk.len());
@@ -133,6 +138,7 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
                 None if self.buffer.is_empty() && self.length.is_none() => return Ok(None),
                 None => return Err(Status::internal("the stream ended inside a message")),
             }
+            on_part();
         }
     }
 }

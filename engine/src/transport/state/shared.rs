@@ -1,6 +1,6 @@
 //! The state that all tasks of a node's transport share.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -40,6 +40,8 @@ pub struct TransportShared {
     pub members: watch::Sender<MembersWire>,
     pub backups: Arc<Semaphore>,
     pub log_cursors: LogCursors,
+    /// The peers from which a part of a large frame has arrived since the driver last asked.
+    pub partial_senders: Mutex<BTreeSet<NodeId>>,
     /// The accepted stream of each peer and kind; dropping the sender ends that stream.
     accepted: Mutex<HashMap<Key, (u64, oneshot::Sender<()>)>>,
     numbers: AtomicU64,
@@ -66,6 +68,7 @@ impl TransportShared {
             members: watch::Sender::default(),
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             log_cursors: LogCursors::default(),
+            partial_senders: Mutex::default(),
             accepted: Mutex::default(),
             numbers: AtomicU64::new(0),
             rejections: RejectionLog::default(),

@@ -51,6 +51,7 @@ fn leader() -> (Core, u64) {
         cluster_id: String::new(),
         past: Default::default(),
         archive_position: 0,
+        backoff: Default::default(),
     };
     let (hard_state, cluster, snapshot) = new_log(&ClusterState::founding(&founders));
     let log = LogState {

@@ -1,0 +1,106 @@
+//! Passes this node's facts to the ranking, and carries out its decision (S42, choice of leader).
+
+use std::time::Duration;
+
+use super::Core;
+use crate::clock::micros;
+use crate::compatibility::needs_switch;
+use crate::machine_versions::voters_without_version;
+use crate::ranking::OwnFacts;
+use crate::types::cluster::NodeId;
+use crate::types::disk::DiskState;
+use crate::types::handover::Reason;
+
+impl Core {
+    /// Reports by how much the next tick is overdue. Call it before the turn's other inputs: the process may have been
+    /// paused, which must not count against its disk or its application.
+    pub fn note_late_tick(&mut self, late: Duration) {
+        self.writes.discount_pause(micros(late));
+        self.transfers.ranking.delays.note_late_tick(micros(late));
+    }
+
+    /// Reports for how long work has been waiting for the application to accept it. Call it before each tick.
+    pub fn note_application_wait(&mut self, wait: Duration) {
+        self.transfers.ranking.delays.note_application_wait(&self.local, micros(wait));
+    }
+
+    /// Returns that wait, without pauses of the whole process.
+    pub fn application_wait(&self) -> Duration {
+        Duration::from_micros(self.transfers.ranking.delays.application_wait())
+    }
+
+    /// Reports that a part of a large message has arrived from `peer` since the last tick.
+    pub fn note_partial_message(&mut self, peer: NodeId) {
+        self.transfers.ranking.traffic.arriving.insert(peer);
+    }
+
+    pub(super) fn time_disk_and_commands(&mut self) {
+        let delays = &mut self.transfers.ranking.delays;
+        delays.syncs.update(self.local.now, self.writes.syncs(), u64::from(!self.writes.is_idle()));
+
+        delays.has_other_work |= self.prepare.is_running_command() || self.queries.is_any_running();
+        let applied = self.pipeline.applied();
+        let pending = if self.pipeline.is_idle() { 0 } else { self.pipeline.queued().saturating_sub(applied) };
+        delays.commands.update(self.local.now, applied, pending);
+    }
+
+    pub(super) fn tick_ranking(&mut self) {
+        let own = self.own_facts();
+        let is_busy = !self.writes.is_idle() || !self.pipeline.is_idle() || self.snapshots.is_storing();
+        let Core { local, consensus, peers, transfers, forwards, writes, out, .. } = self;
+
+        let ranking = &mut transfers.ranking;
+        if let Some(number) = forwards.newest_unanswered(consensus.term()) {
+            ranking.traffic.sent_forward = number;
+        }
+        ranking.backoff.adopt_if_newer(local.now, local.identity.backoff);
+        ranking.traffic.tick(local, consensus, peers, is_busy);
+        ranking.tick(local, consensus, peers, &own);
+        let decision = ranking.decide(local, consensus, peers, &own);
+
+        if local.identity.backoff != ranking.backoff.levels() {
+            local.identity.backoff = ranking.backoff.levels();
+            writes.extra().identity = Some(local.identity.clone());
+        }
+        if let Some(handover) = decision {
+            transfers.hand_over(local, consensus, peers, handover);
+            out.handover = Some(handover);
+        }
+    }
+
+    fn own_facts(&self) -> OwnFacts {
+        OwnFacts {
+            applied_index: self.applied(),
+            queued_index: self.pipeline.queued(),
+            is_busy_with_snapshot: self.local.config.machine_paused
+                || !self.snapshots.is_idle()
+                || self.pipeline.restoring(),
+            is_disk_hung: self.writes.must_step_down_for_disk(&self.consensus),
+            obstacles: self.obstacles(),
+            is_draining: self.transfers.is_draining(),
+            may_transfer: self.transfers.may_transfer_unasked(&self.local, &self.consensus),
+        }
+    }
+
+    fn obstacles(&self) -> Vec<(Reason, Vec<NodeId>)> {
+        let Core { local, consensus, peers, pipeline, .. } = self;
+        let mut obstacles = Vec::new();
+
+        // The running command's temporary files may be what makes the leader short, and would do so on the next one too.
+        let is_working = self.prepare.is_running_command() && self.disk.state() != DiskState::Paused;
+        if let Some(unfit) = self.disk.unfit_successors().filter(|_| !is_working) {
+            // A voter without the version would hand leadership back.
+            obstacles.push((Reason::ShortDisk, [unfit, &voters_without_version(local, peers)].concat()));
+        }
+        if self.program.is_held_back() || needs_switch(local) {
+            obstacles.push((Reason::MissingVersion, voters_without_version(local, peers)));
+        }
+        // A leader that cannot save its backup applies nothing, so its clients would wait for ever.
+        if local.cluster.repair.is_some() && self.repairs.failure.is_some() {
+            let voters = local.cluster.voters.iter().copied();
+            let unfinished = voters.filter(|id| !self.repairs.has_finished(local, consensus, pipeline, *id));
+            obstacles.push((Reason::FailedRepair, unfinished.collect()));
+        }
+        obstacles
+    }
+}
