@@ -101,6 +101,23 @@ fn s41_a_command_is_not_logged_after_the_majority_has_stopped() {
 }
 
 #[test]
+fn s41_a_command_is_not_logged_before_the_leader_has_reached_a_restarted_voter() {
+    let mut profile = profile(3);
+    profile.config.check_quorum = false;
+    profile.config.election_tick = 100;
+    let mut world = cluster(1, profile);
+    world.network.rejected.insert((1, 3), NEVER);
+    stop(&mut world, 3);
+    // Unlike a graceful stop, this leaves no report that the node is stopping.
+    world.crash(2, false, NEVER);
+
+    world.start(3);
+    world.run_for(100 * MILLI);
+    let (token, _) = world.propose(1, Some(100 * MILLI)).unwrap();
+    assert_eq!(world.outcome(token).unwrap_err().committed, Committed::No);
+}
+
+#[test]
 fn s41_a_partitioned_leader_reports_its_unconfirmed_commands() {
     let mut world = cluster(1, profile(3));
     world.cut_off(1);

@@ -17,6 +17,8 @@ const MAX_MISSING_ENTRIES: u64 = 1000;
 pub(super) struct Reports {
     received: BTreeMap<NodeId, MemberReport>,
     received_at: BTreeMap<NodeId, Micros>,
+    /// The start of each member that was stopping when a report of another start replaced its own.
+    stopped_starts: BTreeMap<NodeId, u64>,
     /// The last report on the current stream to each member, without its sequence number, and when it was sent.
     sent: BTreeMap<NodeId, (MemberReport, Micros)>,
     sequence: u64,
@@ -46,10 +48,14 @@ impl PeerTable {
         let is_of_other_start = self.is_connected(from) && self.report(from).is_some_and(|it| it.start != report.start);
         if !is_of_other_start && !self.reports.received.get(&from).is_some_and(is_outdated) {
             self.reports.applied_at_connection.entry(from).or_insert(report.applied_index);
+            if let Some(stopped) = self.report(from).filter(|it| it.is_stopping && it.start != report.start) {
+                self.reports.stopped_starts.insert(from, stopped.start);
+            }
             self.reports.received.insert(from, report);
             self.reports.received_at.insert(from, local.now);
         }
         self.reports.received.retain(|id, _| local.cluster.member(*id).is_some());
+        self.reports.stopped_starts.retain(|id, _| local.cluster.member(*id).is_some());
         self.reports.received_at.retain(|id, _| local.cluster.member(*id).is_some());
     }
 
@@ -100,9 +106,11 @@ impl PeerTable {
         self.reports.applied_at_connection.values().any(is_far_ahead)
     }
 
-    /// Whether a member has begun a graceful stop, and has not restarted since.
+    /// Whether a member has begun a graceful stop, and this node has not reached a later start of it.
     pub(crate) fn is_stopping(&self, id: NodeId) -> bool {
-        self.report(id).is_some_and(|report| report.is_stopping)
+        let reached_start = self.info(id).and_then(|info| info.listener);
+        let has_stopped = self.reports.stopped_starts.get(&id).is_some_and(|start| Some(*start) == reached_start);
+        has_stopped || self.report(id).is_some_and(|report| report.is_stopping)
     }
 
     /// Whether a member is connected to this leader, has responded recently, and is not stopping.
