@@ -126,7 +126,7 @@ fn hung_program(local: &Local) -> Micros {
 }
 
 fn tolerated_lag(local: &Local) -> Micros {
-    (hung_program(local) / 3).min(1_000_000).max(election_timeouts(local, 1))
+    micros(local.config.work_timeout())
 }
 
 fn has_lasted(local: &Local, since: Option<Micros>, duration: Micros) -> bool {
