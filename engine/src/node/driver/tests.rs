@@ -310,6 +310,7 @@ fn a_leader_whose_program_hangs_hands_over_and_one_without_a_successor_leads_on(
             let (mut driver, _receiver) = driver(core, &dir).await;
             driver.sink = Arc::new(Hangs);
             driver.options.config.hung_program = driver.options.config.tick_interval * 3;
+            driver.core.set_config(driver.options.config.clone());
             let mut told = Vec::new();
             for _ in 0..5 {
                 driver.next_tick = driver.origin;
@@ -357,6 +358,7 @@ fn a_leader_whose_program_hangs_retries_a_failed_transfer_with_another_voter() {
             let (mut driver, _receiver) = driver(leads(), &dir).await;
             driver.sink = Arc::new(Hangs);
             driver.options.config.hung_program = driver.options.config.tick_interval * threshold;
+            driver.core.set_config(driver.options.config.clone());
             assert_eq!(ignored_transfers(&mut driver), [3, 2, 3], "{threshold} ticks");
         }
     });
