@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! - One call runs at a time, and requests run in their order. While both wait, requests and queries
-//!   get about half of the time each.
+//!   get about half of the time each, but queries only a quarter of a second in a row.
 //! - The state machine is not called again after its first failure, nor after
 //!   [`MachineThread::stop`].
 //! - It is dropped on its own thread, exactly once, before `on_end` runs.
@@ -23,7 +23,7 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::machine::{ApplyBatch, MachineAnswer, MachineQuery, MachineRequest, Outcome};
 use crate::node::Node;
 use crate::prepare::{PrepareVerdict, Proposal};
-use crate::query_turns::{QueryStep, QueryTurns};
+use crate::query_turns::{commands_resume_at, QueryStep, QueryTurns};
 use crate::verification::SliceDigest;
 
 /// The chunk size, in bytes, for buffering a state machine's small writes and reads.
@@ -386,10 +386,9 @@ impl QueuedQueries {
         })
     }
 
-    /// Runs queries for as long as they have waited, and then lets the requests that have arrived go first.
+    /// Runs queries for one turn, and then lets the requests that have arrived go first.
     fn serve(&self, machine: &mut dyn StateMachine, node: &dyn Answers, since: u64, stopping: &AtomicBool) {
-        let begun = self.now();
-        let until = begun.saturating_add(begun.saturating_sub(since));
+        let until = commands_resume_at(self.now(), since);
         while let Some(step) = self.next_step().filter(|_| !stopping.load(Ordering::SeqCst)) {
             match step {
                 QueryStep::Skip(id) => drop(node.answer(MachineAnswer::QuerySkipped { id })),

@@ -153,7 +153,7 @@ fn reject(local: &Local, requests: &mut Requests, request: u64) {
 }
 
 fn waiting(request: u64, pending: &Pending, now: Micros) -> WaitingQuery {
-    WaitingQuery { id: request, since: now, limit: WaitLimit::before_deadline(now, pending.time_left(now)) }
+    WaitingQuery::new(request, now, WaitLimit::before_deadline(now, pending.time_left(now)))
 }
 
 pub(super) fn size_of_result(answer: &Result<Reply>) -> usize {
@@ -321,7 +321,7 @@ impl Queries {
 
         let mut late = Vec::new();
         self.calls.retain(|query| {
-            let is_late = query.is_late(local.now, self.served_at);
+            let is_late = query.check_late(local.now, self.served_at);
             if is_late {
                 late.push(query.id);
             }

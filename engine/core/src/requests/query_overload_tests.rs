@@ -4,7 +4,7 @@ use super::queries_tests::{apply_one, asked_leader, serve};
 use super::*;
 use crate::types::budget::{Account, Budget};
 use crate::types::machine::MachineAnswer;
-use crate::types::query_turns::{QueryStep, QueryTurns};
+use crate::types::query_turns::{commands_resume_at, QueryStep, QueryTurns};
 use crate::types::request::{Query, Request};
 use crate::{Core, Rng};
 
@@ -158,6 +158,29 @@ fn s46_a_paused_state_machine_is_not_overloaded() {
     world.run_for(DEADLINE);
     let timed_out = |call: &Call| matches!(&call.ended, Some((DEADLINE, Some(error))) if !error.is_overload_timeout());
     assert!(world.calls.iter().all(timed_out));
+}
+
+#[test]
+fn s46_queries_that_have_waited_for_a_pause_run_after_it() {
+    // The pause ends just before or just after the time by which they must start.
+    for (begins, ends) in [(0, 1_650_000), (0, 1_700_000), (10 * STEP, 1_700_000)] {
+        let mut world = World::new();
+        world.run_for(STEP);
+        let sent = world.core.local.now;
+        for _ in 0..100 {
+            world.ask(1, STEP);
+        }
+        world.run_for(begins);
+        world.paused_until = sent + ends;
+        world.run_for(DEADLINE);
+        assert!(world.calls.iter().all(|call| call.succeeded_within(DEADLINE)), "{begins} to {ends}");
+    }
+}
+
+#[test]
+fn s46_queries_delay_commands_only_briefly_after_a_long_snapshot() {
+    assert_eq!(commands_resume_at(SECOND, SECOND - STEP), SECOND + STEP);
+    assert_eq!(commands_resume_at(20 * SECOND, 0), 20 * SECOND + SECOND / 4);
 }
 
 #[test]

@@ -145,7 +145,7 @@ impl QueryQueue {
         }
     }
 
-    pub fn retain(&mut self, mut keep: impl FnMut(&WaitingQuery) -> bool) {
+    pub fn retain(&mut self, mut keep: impl FnMut(&mut WaitingQuery) -> bool) {
         self.clients.values_mut().for_each(|client| client.ready.retain(&mut keep));
         self.len = self.clients.values().map(|client| client.ready.len()).sum();
     }

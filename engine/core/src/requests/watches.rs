@@ -333,11 +333,7 @@ impl Watches {
             for (request, watcher) in &mut watched.watchers {
                 if watcher.queued.is_none() && watcher.is_due(applied, current) {
                     (watcher.queued, has_queued) = (Some(now), true);
-                    queue.push(
-                        &watcher.account,
-                        false,
-                        WaitingQuery { id: *request, since: now, limit: WaitLimit::NONE },
-                    );
+                    queue.push(&watcher.account, false, WaitingQuery::new(*request, now, WaitLimit::NONE));
                 }
             }
             return has_queued;

@@ -43,15 +43,26 @@ impl WaitLimit {
 #[derive(Clone, Copy, Debug)]
 pub struct WaitingQuery {
     pub id: u64,
-    pub since: Micros,
     pub limit: WaitLimit,
+    since: Micros,
+    /// The longest part of its wait in which no query has ended.
+    longest_pause: Micros,
 }
 
 impl WaitingQuery {
-    /// Whether it has used up its time behind other queries. `served_at` is when the last of those ended. A state
-    /// machine that has served none meanwhile is paused, which is no overload.
-    pub fn is_late(&self, now: Micros, served_at: Micros) -> bool {
-        self.limit.is_over(now) && served_at > self.since
+    pub fn new(id: u64, now: Micros, limit: WaitLimit) -> Self {
+        WaitingQuery { id, limit, since: now, longest_pause: 0 }
+    }
+
+    /// Returns whether it has used up its time behind other queries. `served_at` is when the last of those ended.
+    ///
+    /// Call it regularly, so that it notices pauses. One that makes up half of the wait is no overload.
+    pub fn check_late(&mut self, now: Micros, served_at: Micros) -> bool {
+        let pause = now.saturating_sub(served_at.max(self.since));
+        self.longest_pause = self.longest_pause.max(pause);
+
+        let waited = now.saturating_sub(self.since);
+        self.limit.is_over(now) && self.longest_pause < waited / 2
     }
 }
 
@@ -92,8 +103,8 @@ impl QueryLine {
         self.recent.pop_front().or_else(|| self.yielded.pop_front())
     }
 
-    pub fn retain(&mut self, mut keep: impl FnMut(&WaitingQuery) -> bool) {
-        self.yielded.retain(&mut keep);
-        self.recent.retain(keep);
+    pub fn retain(&mut self, mut keep: impl FnMut(&mut WaitingQuery) -> bool) {
+        self.yielded.retain_mut(&mut keep);
+        self.recent.retain_mut(keep);
     }
 }

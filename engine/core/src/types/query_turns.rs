@@ -17,6 +17,12 @@ const MAX_DEBT: Micros = 1_000_000;
 /// The time of a rerun counts this many times.
 const RERUN_WEIGHT: u64 = 4;
 const LATE_CHECK_INTERVAL: Micros = 10_000;
+const MAX_COMMAND_DELAY: Micros = 250_000;
+
+/// Returns when commands go first again, if queries start now and have been waiting for them `since`.
+pub fn commands_resume_at(now: Micros, since: Micros) -> Micros {
+    now.saturating_add(now.saturating_sub(since).min(MAX_COMMAND_DELAY))
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Owner {
@@ -59,7 +65,7 @@ impl QueryTurns {
             self.turns.push_back(owner);
             Lane::default()
         });
-        lane.line.push(WaitingQuery { id: query.id, since: now, limit: WaitLimit::within(now, query.start_within) });
+        lane.line.push(WaitingQuery::new(query.id, now, WaitLimit::within(now, query.start_within)));
         self.data.insert(query.id, query.data);
     }
 
@@ -106,7 +112,7 @@ impl QueryTurns {
     fn skip_late(&mut self, now: Micros) {
         for lane in self.lanes.values_mut() {
             lane.line.retain(|query| {
-                let is_late = query.is_late(now, self.served_at);
+                let is_late = query.check_late(now, self.served_at);
                 if is_late {
                     self.data.remove(&query.id);
                     self.skipped.push(query.id);

@@ -29,15 +29,19 @@ pub struct DialTimeouts {
 }
 
 /// A node whose spare slots are also in use cannot afford to say why it closes a connection.
-fn closed_immediately(addr: &str) -> Unreachable {
-    let cause = "it closed the connection, so the node is stopping or has reached its limit of connections";
-    format!("{addr}: {cause}; if it is running, {CONNECTION_LIMIT_ADVICE}").into()
+fn closed_immediately(addr: &str, cause: &str) -> Unreachable {
+    Unreachable::from(format!(
+        "{addr}: {cause}; check whether the node is down behind a proxy, or whether another service uses this port; \
+         if the node has reached its limit of connections, {CONNECTION_LIMIT_ADVICE}"
+    ))
 }
 
 fn handshake_failure(addr: &str, error: &std::io::Error, tls: Option<&DialConfig>) -> Unreachable {
     match handshake(error, Side::Dialled, tls.map(|tls| tls.cert.as_path())) {
         Some(reason) => Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: {reason}"), refused: false },
-        None if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => closed_immediately(addr),
+        None if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {
+            closed_immediately(addr, &chain(error))
+        }
         None => format!("{addr}: {}", chain(error)).into(),
     }
 }
@@ -89,12 +93,13 @@ pub async fn connect(
         // outcome. The caller opens a new connection instead.
         let lost = failed("the connection was lost");
         let connector = tower::service_fn(move |_| ready(socket.take().ok_or_else(|| lost.clone())));
-        let channel = endpoint.connect_with_connector(connector).await.map_err(|_| closed_immediately(addr))?;
+        let channel =
+            endpoint.connect_with_connector(connector).await.map_err(|e| closed_immediately(addr, &chain(&e)))?;
         match heard.await {
             Ok(Ok(())) => Ok(SanitizedChannel { channel, socket: liveness }),
             Ok(Err(e)) => Err(handshake_failure(addr, &e, tls.as_ref())),
             // A write failed before the first read.
-            Err(_) => Err(closed_immediately(addr)),
+            Err(_) => Err(closed_immediately(addr, "it closed the connection")),
         }
     };
     let late = |_| Err(failed(&format!("no connection within {:?}", timeouts.connect)));
