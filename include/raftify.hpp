@@ -16,6 +16,7 @@
 
 #include <raftify.h>
 
+#include <algorithm>
 #include <array>
 #include <chrono>
 #include <cstddef>
@@ -325,6 +326,19 @@ class Node final : public detail::Requests<detail::OfNode> {
   }
 
   void handle(const raftify_event& event, std::string_view data) {
+    using namespace std::chrono;
+    const auto began = steady_clock::now();
+    dispatch(event, data);
+    const auto ended = steady_clock::now();
+
+    // A snapshot or a slow command is no overload, so the queries that it has delayed get time to run.
+    if (event.kind != RAFTIFY_EVENT_QUERY && ended - began >= milliseconds(250)) {
+      const auto grace = std::min<steady_clock::duration>((ended - began) / 2, seconds(1));
+      pause_grace_ends_ = std::max(pause_grace_ends_, ended + grace);
+    }
+  }
+
+  void dispatch(const raftify_event& event, std::string_view data) {
     switch (event.kind) {
       case RAFTIFY_EVENT_COMPLETION:
         return listener_(Event::ready, data);
@@ -404,8 +418,9 @@ class Node final : public detail::Requests<detail::OfNode> {
   }
 
   void on_query(const raftify_event& event, std::string_view question) {
-    const auto waited_us = (std::chrono::steady_clock::now() - drained_at_) / std::chrono::microseconds(1);
-    if (static_cast<uint64_t>(waited_us) > event.index) {
+    const auto now = std::chrono::steady_clock::now();
+    const auto waited_us = (now - drained_at_) / std::chrono::microseconds(1);
+    if (static_cast<uint64_t>(waited_us) > event.index && now >= pause_grace_ends_) {
       raftify_skip_query(handle_.get(), event.token, nullptr);
       return;
     }
@@ -442,6 +457,7 @@ class Node final : public detail::Requests<detail::OfNode> {
 
   StateMachine& machine_;
   Listener listener_;
+  std::chrono::steady_clock::time_point pause_grace_ends_;
   bool broken_ = false;           // the machine has failed; used only by the node's thread
   std::optional<Error> failure_;  // written by the thread, read after it is joined
 };

@@ -97,7 +97,7 @@ class Queries:
 
     def _skip_late(self) -> None:
         self._late_check = None
-        if not self._applier.scheduler.is_paused:
+        if not self._applier.scheduler.delays_queries:
             now = time.monotonic()
             late = [token for token, (ticket, _) in self._waiting.items() if ticket.start_by <= now]
             for token, (ticket, query) in self._queued.items():

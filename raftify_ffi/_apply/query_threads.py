@@ -157,6 +157,8 @@ class QueryThreads:
         self._useful_threads = _MAX_THREADS
         self._reruns_resume_at = 0.0
         self._resume_timer: asyncio.TimerHandle | None = None
+        #: How many slow reruns have started since a fast one ended.
+        self._slow_reruns = 0
         #: Queries that are reading the store concurrently with the event loop.
         self.reading: set[Query] = set()
         #: Resolved when `reading` becomes empty.
@@ -350,9 +352,15 @@ class QueryThreads:
                     thread.query = query
                     self.reading.add(query)
                     if query.ticket.is_rerun:
-                        self._reruns_resume_at = thread.left_at + _MAX_HOLD_UP_S
+                        self._note_slow_rerun(thread.left_at)
                     # Once its caller stops waiting for the query, commands need not wait for it either.
                     query.future.add_done_callback(partial(self._caller_left, query))
+
+    def _note_slow_rerun(self, now: float) -> None:
+        """Makes a series of slow reruns run one at a time, if they compete for the CPU."""
+        self._slow_reruns += 1
+        if self._useful_threads < min(self._slow_reruns, _MAX_THREADS):
+            self._reruns_resume_at = now + _MAX_HOLD_UP_S
 
     def _taken_back(self, line: deque[Query], first: Query) -> set[Query]:
         """Requeues and returns the queries that the thread has not started, except for the first."""
@@ -407,6 +415,9 @@ class QueryThreads:
             query.fail(query.error)
         elif not query.future.done():
             query.future.set_result(query.result)
+
+        if query.ticket.is_rerun and query.seconds < _BLOCKING_WAIT_S:
+            self._slow_reruns = 0
 
         key = query.method, query.path, query.data
         is_banned = self._quick.get(key, 0.0) > query.begun

@@ -25,6 +25,9 @@ TURN_ENTRIES: Final = 1000
 #: How long queries yield to the applier at most, and how often they check whether it has finished.
 _MAX_APPLIER_TURN_S: Final = 0.25
 _APPLIER_POLL_INTERVAL_S: Final = 0.001
+#: A store method that takes this long is a pause. Afterwards, late queries still run for half as long.
+_MIN_PAUSE_S: Final = 0.25
+_MAX_PAUSE_GRACE_S: Final = 1.0
 
 
 class Scheduler:
@@ -46,6 +49,7 @@ class Scheduler:
         #: Whether the applier has work, and until when that goes before queries.
         self._is_applying = False
         self._applier_turn_ends = 0.0
+        self._pause_grace_ends = 0.0
 
     def begin(self) -> None:
         """Starts a new time slice."""
@@ -54,8 +58,16 @@ class Scheduler:
 
     def rest(self) -> None:
         """Notes that the applier has nothing to do."""
+        self._note_pause()
         self._is_applying = False
         self._applier_turn_ends = 0.0
+
+    def _note_pause(self) -> None:
+        now = time.monotonic()
+        seconds = now - self.began
+        if self._is_applying and seconds >= _MIN_PAUSE_S:
+            grace = min(seconds / 2, _MAX_PAUSE_GRACE_S)
+            self._pause_grace_ends = max(self._pause_grace_ends, now + grace)
 
     def queries_ran(self, since: float) -> None:
         """Gives the applier as much time as queries have just taken, if that was well over a time slice."""
@@ -64,9 +76,10 @@ class Scheduler:
             self._applier_turn_ends = now + min(now - since, _MAX_APPLIER_TURN_S)
 
     @property
-    def is_paused(self) -> bool:
-        """Whether queries wait for a store method, rather than for other queries."""
-        return self.busy and not self._awaits_queries
+    def delays_queries(self) -> bool:
+        """Whether a running or recent store method, rather than overload, explains why queries are late."""
+        is_paused = self.busy and not self._awaits_queries
+        return is_paused or time.monotonic() < self._pause_grace_ends
 
     async def between(self) -> None:
         """Runs between store methods. Wakes waiting readers, and periodically yields to the event loop."""
@@ -76,6 +89,7 @@ class Scheduler:
             self.let_in()
             spent = True
         if spent:
+            self._note_pause()
             await asyncio.sleep(0)
             self.begin()
 

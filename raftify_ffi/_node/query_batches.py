@@ -92,7 +92,7 @@ class QueryBatches:
         def skip_waiting() -> None:
             nonlocal timer
             timer = self.node.home.call_later(begun + limit - time.monotonic(), expire)
-            if not self._applier.scheduler.is_paused:
+            if not self._applier.scheduler.delays_queries:
                 for query in filter(Query.is_waiting, unfinished.values()):
                     self._skip(query)
 

@@ -148,9 +148,9 @@ class Queries:
         self._answer_barrier = answer_barrier
         self._threads = ThreadTurns(_MAX_THREADS)
         self._slow_threads = ThreadTurns(_MAX_THREADS)
-        #: The caller and SQL of queries that were stopped to start again. Further ones skip that first run, which
+        #: The hashes of queries that were stopped to start again. Equal ones skip that first run, which
         #: would waste half of an overloaded node's time.
-        self._restarted: Counter[tuple[int, str]] = Counter()
+        self._restarted: Counter[int] = Counter()
         self._backlog = Backlog(self._longest_pause)
         #: The queries whose callers have left, and whose SQL has not stopped yet.
         self._abandoned: set[asyncio.Task[bytes]] = set()
@@ -241,10 +241,10 @@ class Queries:
                 else:
                     release()
 
-        kind = ticket.caller, query.sql
+        kind = hash((ticket.caller, query.sql, bytes(query.parameters)))
         async with using(self._threads):
-            must_wait = kind in self._restarted and self._slow_threads.locked()
-            if not must_wait:
+            must_wait = skips_first_run = kind in self._restarted and self._slow_threads.locked()
+            if not skips_first_run:
                 running = asyncio.create_task(attempt(query, must_stop))
                 await asyncio.wait([running], timeout=_SLOW_QUERY_S)
                 if must_wait := not running.done() and self._slow_threads.locked():
@@ -252,7 +252,8 @@ class Queries:
                 if running.done() and not (must_wait and str(running.exception()) == _MUST_WAIT):
                     return running.result()
 
-        with self._marked_as_restarted(kind) if must_wait else contextlib.nullcontext():
+        was_stopped = must_wait and not skips_first_run
+        with self._marked_as_restarted(kind) if was_stopped else contextlib.nullcontext():
             async with using(self._slow_threads):
                 if must_wait:
                     must_wait, running = False, asyncio.create_task(attempt(query, must_stop))
@@ -260,7 +261,7 @@ class Queries:
                 return running.result()
 
     @contextlib.contextmanager
-    def _marked_as_restarted(self, kind: tuple[int, str]) -> Iterator[None]:
+    def _marked_as_restarted(self, kind: int) -> Iterator[None]:
         self._restarted[kind] += 1
         try:
             yield

@@ -45,6 +45,14 @@ async def test_health_and_clients_name_the_limit_of_a_full_node(tmp_path):
             assert "ulimit -n" in done.stderr and "hung" not in done.stderr
 
 
+async def test_a_port_that_closes_every_connection_may_be_a_proxy_or_another_service():
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:
+        addr = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with RaftServiceClient.connect(addr) as client:
+            advice = "behind a proxy.*another service.*limit of connections"
+            await times_out(lambda timeout: client.query(b"", timeout=timeout), RaftError, advice)
+
+
 def test_full_nodes_are_not_reported_as_a_lost_majority():
     full = CliError(f"this node has reached its limit; {CONNECTION_LIMIT_ADVICE}", ExitCode.NO_CONNECTION)
     is_healthy, reason = View({"n:1": full, "n:2": full, "n:3": status_of(3)}).judge()

@@ -6,6 +6,7 @@ import random
 import threading
 import time
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -142,6 +143,41 @@ async def test_a_call_runs_before_the_reruns_of_watches(tmp_path):
         OPENED.set()
         assert (await call, await changes) == (1, [1] * 70)
         assert STARTED[1] == "call"
+
+
+@pytest.mark.parametrize(("useful_threads", "count"), [(2, 3), (8, 8)], ids=["computing", "sleeping"])
+async def test_a_few_slow_watches_do_not_wait_for_each_other(tmp_path, monkeypatch, useful_threads, count):
+    monkeypatch.setattr(query_threads, "_MAX_THREADS", 8)
+    monkeypatch.setattr(query_threads, "_MAX_HOLD_UP_S", 2 * TIMEOUT)
+    async with node_and_client(tmp_path) as (raft, client):
+        watches = [client.watch(Reports.report, str(number)) for number in range(count)]
+        await asyncio.gather(*map(anext, watches))
+        await raft.call(Reports.change)
+        raft._lifecycle.host._queries._applier.scheduler.threads._useful_threads = useful_threads
+        hold_queries()
+        results = asyncio.gather(*map(anext, watches))
+        await until(lambda: len(STARTED) == count)
+
+        OPENED.set()
+        assert await results == [1] * count
+
+
+@pytest.mark.parametrize("has_more_work", [False, True])
+@pytest.mark.parametrize(("seconds", "is_pause"), [(0.04, False), (4.3, True)])
+async def test_queries_get_time_to_run_after_a_long_store_method(monkeypatch, has_more_work, seconds, is_pause):
+    now = 100.0
+    monkeypatch.setattr("raftify_ffi._apply.scheduler.time", SimpleNamespace(monotonic=lambda: now))
+    scheduler = Scheduler()
+    scheduler.rest()
+    scheduler.begin()
+    now += seconds
+    if has_more_work:
+        await scheduler.between()
+    scheduler.rest()
+    assert scheduler.delays_queries == is_pause
+
+    now += 1
+    assert not scheduler.delays_queries
 
 
 async def test_queries_yield_to_commands_that_they_have_delayed_until_those_are_applied(monkeypatch):

@@ -95,6 +95,27 @@ async def test_slow_queries_do_not_block_others_and_start_again_when_a_thread_is
                 await task
 
 
+async def test_a_statement_that_is_slow_with_some_parameters_stays_fast_with_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queries, "_MAX_THREADS", 1)
+    monkeypatch.setattr(queries, "_SLOW_QUERY_S", 0.01)
+    sql = f"{ENDLESS} SELECT count(*) FROM (SELECT * FROM n LIMIT ?)"
+    async with opened(tmp_path / "data.db") as db:
+        await db.run("CREATE TABLE t (v)")
+
+        def count(number: int, limit: int) -> asyncio.Future[bytes]:
+            query = write_session_query(bytes([number]) * ID_BYTES, sql, (limit,), 3600, False, None, 0)
+            return asyncio.ensure_future(db.methods.query(query))
+
+        slow = [count(number, limit=-1) for number in range(2)]
+        await until(lambda: db.store._node.opened.queries._slow_threads._line)
+        monkeypatch.setattr(queries, "_SLOW_QUERY_S", TIMEOUT)
+        assert await asyncio.wait_for(count(2, limit=1), TIMEOUT)
+        assert all(task.cancel() for task in slow)
+        await asyncio.wait(slow)
+
+
 @pytest.mark.parametrize("in_transaction", [False, True])
 async def test_cancelling_the_task_of_a_query_stops_its_sql(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_transaction: bool
