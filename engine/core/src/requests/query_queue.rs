@@ -97,11 +97,12 @@ impl QueryQueue {
         }
         while let Some(id) = self.turns.pop_front() {
             let Some(client) = self.clients.get_mut(&id) else { continue };
-            let Some(WaitingQuery { id: request, limit, .. }) = client.ready.peek(now) else {
+            let Some(query) = client.ready.peek(now) else {
                 client.has_turn = false;
                 self.remove_if_idle(id);
                 continue;
             };
+            let request = query.id;
             let is_full = client.is_full(self.running);
             let size = if is_full { Some(0) } else { last_size(request) };
             let reservation = size.filter(|_| !is_full).and_then(|size| client.account.reserve(size));
@@ -115,7 +116,7 @@ impl QueryQueue {
             if let Some(reservation) = reservation {
                 client.running = client.running.saturating_add(1);
                 self.running = self.running.saturating_add(1);
-                let (account, start_within) = (client.account.clone(), limit.wait_left(now));
+                let (account, start_within) = (client.account.clone(), query.start_within(now));
                 return Some(Admitted { request, start_within, account, is_stale: id.1, reservation });
             }
         }

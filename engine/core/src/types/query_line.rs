@@ -43,7 +43,7 @@ impl WaitLimit {
 #[derive(Clone, Copy, Debug)]
 pub struct WaitingQuery {
     pub id: u64,
-    pub limit: WaitLimit,
+    limit: WaitLimit,
     since: Micros,
     /// The longest part of its wait in which no query has ended.
     longest_pause: Micros,
@@ -63,6 +63,12 @@ impl WaitingQuery {
 
         let waited = now.saturating_sub(self.since);
         self.limit.is_over(now) && self.longest_pause < waited / 2
+    }
+
+    /// Returns how long it may still wait in the next line. A pause lifts the limit, since that line has not seen it.
+    pub fn start_within(&self, now: Micros) -> Option<Micros> {
+        let was_paused = self.longest_pause > self.limit.start_by.saturating_sub(self.since) / 2;
+        self.limit.wait_left(now).filter(|_| !was_paused)
     }
 }
 
