@@ -30,6 +30,7 @@ mod session_window;
 mod shortcut;
 mod silence;
 mod slow_node;
+mod slow_query;
 mod timing;
 
 use std::path::PathBuf;
@@ -306,3 +307,7 @@ mod session_tests;
 #[cfg(test)]
 #[path = "client/silence_tests.rs"]
 mod silence_tests;
+
+#[cfg(test)]
+#[path = "client/slow_node_tests.rs"]
+mod slow_node_tests;

@@ -50,7 +50,7 @@ LAYERS = {
         ["deadlines", "node", "pacer"],
         ["cluster", "session_window"],
         ["search"],
-        ["shortcut", "silence", "slow_node"],
+        ["shortcut", "silence", "slow_node", "slow_query"],
         ["attempts", "backup"],
         ["repeat", "session"],
         ["request"],

@@ -20,7 +20,8 @@ use super::pacer::InFlight;
 use super::search::{has_not_joined, passed_over, replaced, switch_to_member, switched_from, Reason};
 use super::session_window::CommandSlot;
 use super::silence::gone_silent;
-use super::slow_node::{attempt_expired, condition_of, failed_over};
+use super::slow_node::{attempt_expired, avoid_after_timeout, avoid_unless_working, condition_of, failed_over};
+use super::slow_query::{hedged, rebalance};
 use super::timing::{
     ATTEMPT_TIMEOUT, MEMBER_SEARCH_TIMEOUT, REPLY_MARGIN, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN, TRANSFER_TIME_PER_BYTE,
 };
@@ -232,6 +233,9 @@ async fn until_final(
                 (addr, result)
             }
         };
+        if call.is_query() && result.as_ref().is_err_and(Error::is_overload_timeout) {
+            rebalance(cluster, &addr);
+        }
         let error = match result {
             // The node replied at the deadline it was given. A retry would only hide its reason.
             Err(error) if error.code == ErrorCode::Timeout && call.is_query() && is_over(deadline) => {
@@ -268,14 +272,15 @@ async fn until_final(
             }
             // The node had forwarded the request, and has since become the leader.
             (ErrorCode::LeadershipLost, Some((_, leader))) if *leader == addr => false,
+            // The check has its own task, because it may outlast the deadline.
+            (ErrorCode::Timeout, _) if call.is_idempotent() && is_out_of_time => {
+                tokio::spawn(avoid_unless_working(Arc::clone(cluster), addr.clone()));
+                false
+            }
             // The leader is paused or partitioned, and the other nodes will replace it.
             (ErrorCode::Timeout, _) if call.is_idempotent() => {
                 patience = patience.map(|patience| patience.saturating_mul(2));
-                cluster.avoid(&addr);
-                // Another follower would only forward the command to the same leader.
-                if let Some(leader) = cluster.shortcut.route() {
-                    cluster.follow(&addr, &leader.addr);
-                }
+                avoid_after_timeout(cluster, &addr);
                 cluster.addrs.len() > 1
             }
             (ErrorCode::Overloaded | ErrorCode::Timeout | ErrorCode::ResultLost, _) => false,
@@ -483,6 +488,7 @@ async fn outcome(
     let result = tokio::select! {
         biased;
         result = asked => result,
+        Some(reply) = hedged(cluster, addr, request) => return Ok(reply),
         () = over => Err(unanswered(addr, begun.elapsed(), sent, request)),
         () = cluster.bypassed(addr, request), if again => Err(unanswered(addr, begun.elapsed(), sent, request)),
         error = gone_silent(cluster, addr), if !again => Err(match sent.get() {

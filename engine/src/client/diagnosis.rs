@@ -18,7 +18,8 @@ use crate::status::Status;
 pub(super) enum Condition {
     /// Its requests stay until their deadlines.
     Working,
-    /// It shows neither work nor a fault. Its commands stay for the time limit of one attempt.
+    /// It shows neither work nor a fault. Its commands stay for the time limit of one attempt,
+    /// and its queries for one search interval.
     Unclear,
     /// It responds, but it is cut off, hung or far behind.
     Failing,
@@ -145,21 +146,28 @@ impl History {
         let is_stalled = self.stall.update(node, applied_elsewhere, now) >= STALL_TIMEOUT;
         let is_behind = self.lag.update(node, applied_elsewhere, now) >= LAG_TIMEOUT;
         let missed_election = alternatives().any(|other| other.term > node.term);
-        if is_stalled || is_behind || missed_election {
+        if is_behind || missed_election {
             return Diagnosis::all(Condition::Failing);
+        }
+        if is_stalled {
+            // Another member would only forward the commands to this leader.
+            let commands = if node.is_leader { Condition::Working } else { Condition::Failing };
+            return Diagnosis { commands, queries: Condition::Failing };
         }
 
         let has_backlog = node.applied_index < node.last_index;
         // An idle follower may have failed to forward a command.
         let serves_commands = node.is_leader || has_backlog || has_advanced;
         // Without entries to apply, a hung application does not fall behind.
-        let serves_queries = has_backlog
-            || seen.has_served
-            || node.is_blocked == Some(false)
-            || alternatives().all(|other| other.is_blocked == Some(true));
+        let serves_queries =
+            has_backlog || seen.has_served || alternatives().all(|other| other.is_blocked == Some(true));
         Diagnosis {
             commands: if serves_commands { Condition::Working } else { Condition::Unclear },
-            queries: if serves_queries { Condition::Working } else { Condition::Failing },
+            queries: match node.is_blocked {
+                Some(true) if !serves_queries => Condition::Failing,
+                None if !serves_queries => Condition::Unclear,
+                _ => Condition::Working,
+            },
         }
     }
 }
@@ -207,7 +215,7 @@ mod tests {
             ("receives no entries", idle, follower(6, 6), Failing, Failing),
             ("blocked", blocked, idle, Unclear, Failing),
             ("all blocked", blocked, blocked, Unclear, Working),
-            ("older release", Report { is_blocked: None, ..idle }, idle, Unclear, Failing),
+            ("older release", Report { is_blocked: None, ..idle }, idle, Unclear, Unclear),
             ("cut off", cut_off, idle, Failing, Failing),
             ("election", cut_off, cut_off, Unclear, Unclear),
             ("old term", idle, Report { term: 2, ..idle }, Failing, Failing),
@@ -228,6 +236,14 @@ mod tests {
         let round = |applied| (Some(follower(applied, 100)), Some(follower(100, 100)));
         let seen = diagnoses((1..=7).chain([100]).map(round));
         assert_eq!(seen[5..], [Working, Failing, Working].map(Diagnosis::all));
+    }
+
+    #[test]
+    fn a_leader_keeps_its_commands_through_a_short_pause() {
+        let leader = Report { is_leader: true, ..follower(5, 6) };
+        let seen = diagnoses([(Some(leader), Some(follower(6, 6))); 7]);
+        assert!(seen[..6].iter().all(|it| it.commands == Working));
+        assert_eq!(seen[6].commands, Failing);
     }
 
     proptest! {

@@ -1,6 +1,7 @@
 //! The client's connection to one node, and its record of that node's health.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -29,6 +30,10 @@ pub(super) struct Health {
     pub(super) is_blocked: Option<bool>,
     /// When it last served a command or a query.
     pub(super) served_at: Option<Instant>,
+    /// The shortest time that it has taken to answer a probe.
+    pub(super) round_trip: Option<Duration>,
+    /// When the client last decided whether to leave it because of overload.
+    pub(super) rebalanced_at: Option<Instant>,
     /// Exists while a task probes the node, and tells the waiting requests if it has gone silent.
     pub(super) monitor: Option<watch::Sender<()>>,
 }

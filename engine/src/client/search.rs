@@ -186,7 +186,11 @@ pub(super) async fn switch_to_member(cluster: &Cluster, addr: &str, limit: Durat
 /// Returns the node's status, or `None` after an error.
 pub(super) async fn status_of(cluster: &Cluster, addr: &str) -> Option<Reply> {
     let (_, connection) = cluster.channel(addr).await.ok()?;
-    connection.ask(addr, &Request::Status, Some(PROBE_TIMEOUT), &Sent::default()).await.ok()
+    let begun = Instant::now();
+    let status = connection.ask(addr, &Request::Status, Some(PROBE_TIMEOUT), &Sent::default()).await.ok()?;
+    let took = begun.elapsed();
+    cluster.health(addr, |health| health.round_trip = Some(health.round_trip.unwrap_or(took).min(took)));
+    Some(status)
 }
 
 /// Records whether the node at `addr` is paused, and looks for a substitute if one is needed.

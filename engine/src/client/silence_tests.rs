@@ -7,7 +7,7 @@ use super::tests::{answering, applied, options, propose, scripted, status_of_lea
 use super::*;
 use crate::transport::tests::run as in_runtime;
 
-async fn until_probed(node: &Scripted, times: usize) {
+pub(super) async fn until_probed(node: &Scripted, times: usize) {
     while asked(node, &Request::Status) < times {
         sleep(Duration::from_millis(10)).await;
     }

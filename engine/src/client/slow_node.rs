@@ -1,15 +1,17 @@
 //! Checks on a node that is slow to reply, and moves its requests if [`super::diagnosis`] finds a
 //! fault. All requests that wait for one node share its checks.
 
-use std::sync::Mutex;
+use std::future::pending;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::{needs_machine, Cluster};
 use super::diagnosis::{Condition, Diagnosis, Observation, Report};
 use super::search::{first, longer, passed_over, search_until_moved, status_of, Reason};
-use super::timing::SEARCH_INTERVAL_MAX;
+use super::timing::{CHECK_TIMEOUT, SEARCH_INTERVAL_MAX};
 use crate::request::{Reply, Request};
 use crate::status::Status;
 use crate::sys::locks::lock;
@@ -28,11 +30,19 @@ pub(super) async fn failed_over(cluster: &Cluster, addr: &str, request: &Request
     let mut condition = Condition::Working;
     loop {
         let known = condition;
-        let is_faulty = matches!(known, Condition::Failing | Condition::Silent);
-        let reason = if known == Condition::Silent { Reason::Silent } else { Reason::NoReply };
+        let moved = async {
+            match known {
+                Condition::Silent => search_until_moved(cluster, addr, request, Reason::Silent).await,
+                Condition::Failing => search_until_moved(cluster, addr, request, Reason::NoReply).await,
+                Condition::Unclear if changes_nothing(request) => {
+                    passed_over(cluster, addr, request, Reason::NoReply).await
+                }
+                Condition::Unclear | Condition::Working => pending().await,
+            }
+        };
         condition = tokio::select! {
             biased;
-            () = search_until_moved(cluster, addr, request, reason), if is_faulty => return,
+            () = moved => return,
             changed = changed_from(known, cluster, addr, request) => changed,
         };
     }
@@ -42,6 +52,22 @@ pub(super) async fn failed_over(cluster: &Cluster, addr: &str, request: &Request
 pub(super) async fn attempt_expired(cluster: &Cluster, addr: &str, request: &Request, limit: Duration) {
     sleep(limit).await;
     changed_from(Condition::Working, cluster, addr, request).await;
+}
+
+/// Sends later requests elsewhere, after a command has timed out at `addr`.
+pub(super) fn avoid_after_timeout(cluster: &Cluster, addr: &str) {
+    cluster.avoid(addr);
+    // Another follower would only forward commands to the same leader.
+    if let Some(leader) = cluster.shortcut.route() {
+        cluster.follow(addr, &leader.addr);
+    }
+}
+
+/// Like [`avoid_after_timeout`], for a command whose deadline may simply have been too short.
+pub(super) async fn avoid_unless_working(cluster: Arc<Cluster>, addr: String) {
+    if diagnose(&cluster, &addr).await.commands != Condition::Working {
+        avoid_after_timeout(&cluster, &addr);
+    }
 }
 
 /// Waits until the node's condition differs from `known`, and returns it.
@@ -57,7 +83,7 @@ async fn changed_from(known: Condition, cluster: &Cluster, addr: &str, request: 
 
         let is_quiet = timeout(interval, moved).await.is_err();
         // Waiting is normal for a watch, so its checks become rare.
-        let backs_off = is_watch && is_quiet && condition == Condition::Working;
+        let backs_off = is_watch && is_quiet;
         interval = if backs_off { longer(interval) } else { cluster.timing().check_interval() };
     }
 }
@@ -92,7 +118,8 @@ async fn observe(cluster: &Cluster, addr: &str) -> Observation {
     let timing = cluster.timing();
     let mut addrs = vec![addr.to_owned()];
     addrs.extend(cluster.others(addr, &Request::Read));
-    let statuses = statuses_within(cluster, &addrs, timing.check_interval()).await;
+    let round_trip = cluster.health(addr, |health| health.round_trip).unwrap_or_default();
+    let statuses = statuses_of(cluster, &addrs, round_trip).await;
 
     let served_at = cluster.health(addr, |health| health.served_at);
     let has_served = served_at.is_some_and(|at| at.elapsed() < timing.check_interval());
@@ -111,16 +138,30 @@ async fn observe(cluster: &Cluster, addr: &str) -> Observation {
 }
 
 /// Asks the nodes concurrently, and returns the statuses that arrive in time, with their addresses.
-async fn statuses_within(cluster: &Cluster, addrs: &[String], limit: Duration) -> Vec<(String, Status)> {
+/// The limit follows `round_trip` and the first reply, so that a distant or busy client waits longer.
+async fn statuses_of(cluster: &Cluster, addrs: &[String], round_trip: Duration) -> Vec<(String, Status)> {
+    let begun = Instant::now();
+    let replied = &Notify::new();
     let arrived = &Mutex::new(Vec::new());
     let asked = addrs.iter().map(|addr| async move {
         let Reply::Text(text) = status_of(cluster, addr).await? else { return None };
         let status = serde_json::from_str(&text).ok()?;
         lock(arrived).push((addr.clone(), status));
+        replied.notify_one();
         // `first` then waits for the other nodes too.
         None::<()>
     });
-    let _ = timeout(limit, first(asked)).await;
+    let expired = async {
+        let _ = timeout(CHECK_TIMEOUT, replied.notified()).await;
+        let waited = begun.elapsed();
+        let limit = cluster.timing().check_timeout(round_trip.max(waited));
+        sleep(limit.saturating_sub(waited)).await;
+    };
+    tokio::select! {
+        biased;
+        _ = first(asked) => {}
+        () = expired => {}
+    }
     let statuses = std::mem::take(&mut *lock(arrived));
     statuses
 }

@@ -53,6 +53,12 @@ pub(super) const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// The same for a node that is making progress.
 pub(super) const LAG_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The longest wait for the members' statuses in a check on a node.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a follower may serve nothing, before its queries are also sent to another member.
+pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(3);
+/// The minimum interval between decisions on whether to leave an overloaded node.
+pub(super) const REBALANCE_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// How long one member may take to answer a search.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -104,9 +110,14 @@ impl Timing {
         self.election_timeout / 5
     }
 
-    /// The interval between checks on a node, and the time that it has to respond to one.
+    /// The interval between checks on a node.
     pub(super) fn check_interval(self) -> Duration {
         (self.election_timeout * 3 / 4).min(Duration::from_millis(250))
+    }
+
+    /// How long a node at this distance from the client has to respond to a check.
+    pub(super) fn check_timeout(self, round_trip: Duration) -> Duration {
+        round_trip.saturating_mul(3).max(self.check_interval()).min(CHECK_TIMEOUT)
     }
 
     /// How long a leader and its follower may hear nothing of each other and still be in contact.
@@ -142,6 +153,13 @@ mod tests {
             let noticed = timing.poll_interval() * 2 + timing.first_check_delay() + timing.check_interval();
             assert!(noticed <= Duration::from_millis(timeout_ms) * 6 / 5, "{timeout_ms}");
         }
+    }
+
+    #[test]
+    fn a_distant_node_has_longer_to_respond() {
+        let timing = reported(200).unwrap();
+        let limit_ms = |round_trip_ms| timing.check_timeout(Duration::from_millis(round_trip_ms)).as_millis();
+        assert_eq!([1, 250, 900].map(limit_ms), [150, 750, 1000]);
     }
 
     #[test]

@@ -1,0 +1,121 @@
+//! Tests of a client whose node reports a healthy status, but replies late or not at all.
+
+use tokio::io::{copy, AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::members_tests::{asked, LONG};
+use super::silence_tests::until_probed;
+use super::tests::{answering, applied, options, propose, status_of_leader, Asker, Line, Scripted};
+use super::*;
+use crate::request::Query;
+use crate::sys::locks::lock;
+use crate::transport::tests::run as in_runtime;
+use crate::transport::MembersWire;
+
+/// Starts a node that is in contact with its cluster. `answer` is for all requests but the status.
+async fn healthy(blocked: Option<bool>, answer: fn(&Request) -> Line) -> Scripted {
+    let Some(Ok(Reply::Text(status))) = status_of_leader("h:2") else { unreachable!() };
+    let status = Reply::Text(status.replace("[1,2,3]", "[2]"));
+    let node = answering("127.0.0.1:0", None, move |request| match request {
+        Request::Status => Some(Ok(status.clone())),
+        _ => answer(request),
+    })
+    .await;
+    let addrs = vec![node.addr.clone()];
+    node.transport.set_members(MembersWire { addrs, blocked, ..MembersWire::default() });
+    node
+}
+
+/// Starts a proxy for one connection, which delays everything that the node sends.
+async fn delayed(node: &Scripted, delay: Duration) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (addr, upstream) = (listener.local_addr().unwrap().to_string(), node.addr.clone());
+    tokio::spawn(async move {
+        let (mut from_client, mut to_client) = listener.accept().await.unwrap().0.into_split();
+        let (mut from_node, mut to_node) = TcpStream::connect(upstream).await.unwrap().into_split();
+        tokio::spawn(async move { copy(&mut from_client, &mut to_node).await });
+        let mut buffer = vec![0; 65536];
+        while let Ok(length @ 1..) = from_node.read(&mut buffer).await {
+            sleep(delay).await;
+            let _ = to_client.write_all(&buffer[..length]).await;
+        }
+    });
+    addr
+}
+
+fn query() -> Request {
+    Request::Query(Query::default())
+}
+
+fn queries_to(node: &Scripted) -> usize {
+    lock(&node.asked).iter().filter(|request| matches!(request, Request::Query(_))).count()
+}
+
+fn answered(_: &Request) -> Line {
+    Some(Ok(Reply::Answered { data: "x".into(), index: 1, digest: 1 }))
+}
+
+#[test]
+fn a_distant_node_is_not_taken_for_silent() {
+    in_runtime(async {
+        let node = healthy(Some(false), |_| None).await;
+        node.transport.set_members(MembersWire { term: 1, election_timeout_ms: 100, ..MembersWire::default() });
+        let addr = delayed(&node, Duration::from_millis(100)).await;
+        let asker = Asker::of(&[&addr], ClientOptions { session: true, ..options() });
+        asker.client.submit(1, propose(), LONG).unwrap();
+        until_probed(&node, 3).await;
+        assert_eq!(asked(&node, &Request::OpenSession), 1);
+    });
+}
+
+#[test]
+fn another_member_answers_the_query_of_a_hung_application() {
+    in_runtime(async {
+        for blocked in [Some(false), None] {
+            let (hung, other) = (healthy(blocked, |_| None).await, healthy(blocked, answered).await);
+            let mut asker = Asker::of(&[&hung.addr, &other.addr], options());
+            for _ in 0..2 {
+                assert_eq!(Some(asker.ask(query(), Timeout::Default).await), answered(&query()));
+            }
+            assert!(queries_to(&hung) <= 1, "later queries go to the other member");
+        }
+    });
+}
+
+#[test]
+fn an_expired_command_does_not_move_the_client_from_a_working_leader() {
+    in_runtime(async {
+        let leader = healthy(Some(false), |request| match request {
+            Request::OpenSession => Some(Ok(Reply::Session(1))),
+            Request::ProposeInSession(_, data) if data.is_empty() => {
+                Some(Err(Error::unknown(ErrorCode::Timeout, "expired on the leader")))
+            }
+            _ => applied(1),
+        })
+        .await;
+        let other = answering("127.0.0.1:0", None, |request| applied(2).filter(|_| *request != Request::Status)).await;
+        loop {
+            let mut asker = Asker::of(&[&leader.addr, &other.addr], ClientOptions { session: true, ..options() });
+            asker.ask(propose(), LONG).await.unwrap();
+            let expiring = asker.ask(Request::Propose(Bytes::new()), Timeout::After(timing::REPLY_MARGIN));
+            // On a busy machine the leader's reply may miss the deadline, which is a reason to move.
+            if expiring.await.unwrap_err().message.contains("expired on the leader") {
+                assert_eq!(Some(asker.ask(propose(), LONG).await), applied(1));
+                return;
+            }
+        }
+    });
+}
+
+#[test]
+fn later_queries_leave_an_overloaded_node() {
+    in_runtime(async {
+        let busy = healthy(Some(false), |_| Some(Err(Error::overload_timeout("many queries")))).await;
+        let other = healthy(Some(false), answered).await;
+        let mut asker = Asker::of(&[&busy.addr, &other.addr], options());
+        while let Err(error) = asker.ask(query(), LONG).await {
+            assert!(error.is_overload_timeout(), "{error}");
+        }
+        assert_eq!(queries_to(&other), 1);
+    });
+}
