@@ -1104,7 +1104,8 @@ const char *raftify_error_leader_addr(const struct raftify_error *error);
  *
  * `committed` is true if the command is permanently in the log, false if it is not and never will be, and
  * null if the outcome is unknown. `retryable` means that the request was definitely not executed, and that
- * the cause may be temporary. Newer libraries may add keys.
+ * the cause may be temporary. A timeout also has "overloaded":true if the request was rejected shortly
+ * before its deadline, because the cluster has too much work. Newer libraries may add keys.
  *
  * Returns: text, NUL-terminated, that lives as long as `error`; "null" for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
@@ -1195,6 +1196,7 @@ struct raftify_config *raftify_config_new(void);
  *   requested_format              0          newest library format to activate: see below
  *   activate_format               true       the node may raise the library format: see below
  *   machine_paused                false      the state machine is paused: see below
+ *   renewal_prefixes              -          commands that go first under overload: see below
  *   reserved_prefix               -          commands that clients may not propose: see below
  *   prepare                       never      when the leader's state machine judges commands: see below
  *   prepare_command_size          0          size of commands that are always judged: see below
@@ -1274,6 +1276,9 @@ struct raftify_config *raftify_config_new(void);
  *
  * "activate_format": with "false" the node does not raise the format of an existing cluster, until
  * raftify_node_set changes this to "true".
+ *
+ * "renewal_prefixes": byte strings in hexadecimal, separated by commas. An overloaded leader logs a
+ * command that starts with one of them ahead of the waiting ones. Use it for cheap commands that renew leases.
  *
  * "reserved_prefix": bytes in hexadecimal. The node rejects a client's command that starts with them,
  * with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on
@@ -1545,6 +1550,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "slow_members":[{"node_id", "cause", "delay"}] is present while members are much slower than a voter. "cause" is
  * "disk", "application" or "process", and "delay" is in seconds.
  *
+ * "overloaded" is true for 5 seconds after the node has rejected a call that waited until shortly before its
+ * deadline, and "overload_timeouts" counts such calls on this node.
+ *
  * "failing_tasks":[{"name", "failures", "reason"}] is present while background tasks, such as "snapshot", keep
  * failing. "failures" counts the attempts since the last success. See also raftify_node_report_task.
  *
@@ -1718,6 +1726,24 @@ raftify_status raftify_propose_row(struct raftify_node *node,
                                    size_t count,
                                    int64_t timeout_ms,
                                    struct raftify_error **error);
+
+/**
+ * Like raftify_propose_row, for the commands of separate calls. An overloaded leader admits them one by
+ * one, whereas it admits all commands of raftify_propose_row or raftify_propose_many together.
+ *
+ * first_token, data, len, lens, count, timeout_ms, error: as for raftify_propose_row.
+ * Threads: any, also inside a callback. Blocks: no.
+ * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+ *   FORKED. Since: 0.7.0.
+ */
+raftify_status raftify_propose_each_row(struct raftify_node *node,
+                                        uint64_t first_token,
+                                        const uint8_t *data,
+                                        size_t len,
+                                        const uint64_t *lens,
+                                        size_t count,
+                                        int64_t timeout_ms,
+                                        struct raftify_error **error);
 
 /**
  * Like raftify_propose, but retries the command until its deadline while the outcome is unknown, for

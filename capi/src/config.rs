@@ -135,6 +135,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   requested_format              0          newest library format to activate: see below
 ///   activate_format               true       the node may raise the library format: see below
 ///   machine_paused                false      the state machine is paused: see below
+///   renewal_prefixes              -          commands that go first under overload: see below
 ///   reserved_prefix               -          commands that clients may not propose: see below
 ///   prepare                       never      when the leader's state machine judges commands: see below
 ///   prepare_command_size          0          size of commands that are always judged: see below
@@ -214,6 +215,9 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///
 /// "activate_format": with "false" the node does not raise the format of an existing cluster, until
 /// raftify_node_set changes this to "true".
+///
+/// "renewal_prefixes": byte strings in hexadecimal, separated by commas. An overloaded leader logs a
+/// command that starts with one of them ahead of the waiting ones. Use it for cheap commands that renew leases.
 ///
 /// "reserved_prefix": bytes in hexadecimal. The node rejects a client's command that starts with them,
 /// with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on

@@ -213,7 +213,8 @@ pub unsafe extern "C" fn raftify_error_leader_addr(error: *const ErrorObject) ->
 ///
 /// `committed` is true if the command is permanently in the log, false if it is not and never will be, and
 /// null if the outcome is unknown. `retryable` means that the request was definitely not executed, and that
-/// the cause may be temporary. Newer libraries may add keys.
+/// the cause may be temporary. A timeout also has "overloaded":true if the request was rejected shortly
+/// before its deadline, because the cluster has too much work. Newer libraries may add keys.
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "null" for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.

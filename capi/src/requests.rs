@@ -190,6 +190,34 @@ pub unsafe extern "C" fn raftify_propose_row(
     }
 }
 
+/// Like raftify_propose_row, for the commands of separate calls. An overloaded leader admits them one by
+/// one, whereas it admits all commands of raftify_propose_row or raftify_propose_many together.
+///
+/// first_token, data, len, lens, count, timeout_ms, error: as for raftify_propose_row.
+/// Threads: any, also inside a callback. Blocks: no.
+/// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+///   FORKED. Since: 0.7.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_propose_each_row(
+    node: *mut NodeHandle,
+    first_token: u64,
+    data: *const u8,
+    len: usize,
+    lens: *const u64,
+    count: usize,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(node, error, |node| {
+            let timeout = timeout(timeout_ms)?;
+            let (data, lens) = (slice(data, len, "data")?, slice(lens, count, "lens")?);
+            node.node().propose_each(row(first_token, data, lens)?, timeout)
+        })
+    }
+}
+
 /// Splits a buffer of concatenated commands, and assigns consecutive tokens to them.
 pub(crate) fn row(first_token: u64, data: &[u8], lens: &[u64]) -> Result<Vec<(u64, Bytes)>> {
     let mut rest = Bytes::copy_from_slice(data);

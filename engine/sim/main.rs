@@ -20,6 +20,7 @@ mod founding;
 mod fragments;
 #[cfg(feature = "known-bugs")]
 mod known_bugs;
+mod overload;
 mod resets;
 mod restarts;
 mod rules;
@@ -55,7 +56,7 @@ fn is_selected(seed: u64) -> bool {
     let Ok(flag) = std::env::var("RAFTIFY_SIM_ONLY") else { return true };
     let profile = serde_json::to_value(Profile::drawn(&mut sim::draws::Draws::new(seed))).unwrap();
     let value = profile.get(&flag).expect("RAFTIFY_SIM_ONLY names a flag of the profile");
-    value.as_bool().unwrap_or(!value.is_null())
+    value.as_bool().unwrap_or(!value.is_null() && *value != 0)
 }
 
 /// Shrinks the failed run, writes its script to a file, and prints how to replay it.

@@ -22,7 +22,7 @@ from operator import itemgetter, methodcaller
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from .._errors import RaftError
+from .._errors import Overloaded, OverloadTimeout, RaftError, RaftTimeout
 from .._ffi.client import NativeClient
 from .._ffi.node import NativeNode
 from .._ffi.timeouts import span
@@ -153,7 +153,8 @@ class Outbox:
 
     def _submit_parts(self, parts: list[Part], timeout_ms: int) -> None:
         """Submits several parts, in one call if possible. If one part is rejected, the others are still submitted."""
-        if len(parts) > 1:
+        # A node gets each batch in a call of its own, so that the leader admits it whole.
+        if len(parts) > 1 and not isinstance(self._native, NativeNode):
             commands = list(chain.from_iterable(commands for _, commands in parts))
             tokens = TOKENS.take(len(commands))
             at = tokens.start
@@ -234,11 +235,15 @@ class Outbox:
         into one buffer, which stays in memory as a whole even if the node has room for only one of them.
         """
         sizes = array("Q", map(len, commands))
-        if sum(sizes) > _MAX_JOINED_BYTES and isinstance(self._native, NativeNode):
-            if can_split:
+        if isinstance(self._native, NativeNode):
+            is_large = sum(sizes) > _MAX_JOINED_BYTES
+            if is_large and can_split:
                 return False
-            if not self._in_session:
-                self._native.propose_many(tokens[0], timeout_ms, commands)
+            if not can_split and not self._in_session:
+                if is_large:
+                    self._native.propose_many(tokens[0], timeout_ms, commands)
+                else:
+                    self._native.propose_group(tokens[0], timeout_ms, b"".join(commands), sizes)
                 return True
 
         self._native.propose_row(tokens[0], timeout_ms, b"".join(commands), sizes, self._in_session)
@@ -365,10 +370,28 @@ async def outcomes_of(batch: Batch, return_exceptions: bool) -> list[Any]:
     try:
         await batch.future
         if batch.failed and not return_exceptions:
-            raise next(outcome for outcome in batch.outcomes if isinstance(outcome, BaseException))
+            raise _failure_of(batch.outcomes)
         return batch.outcomes
     finally:
         del batch  # it holds the error, whose traceback holds this frame
+
+
+def _failure_of(outcomes: list[Any]) -> BaseException:
+    """Returns a batch's first failure. Under overload, it says `committed=False` only if that is true of all."""
+    first = next(outcome for outcome in outcomes if isinstance(outcome, BaseException))
+    if not isinstance(first, RaftError) or type(first) not in (Overloaded, OverloadTimeout, RaftTimeout):
+        return first
+
+    rejected = sum(isinstance(outcome, RaftError) and outcome.committed is False for outcome in outcomes)
+    if first.committed is not False or rejected == len(outcomes):
+        return first
+
+    kind = RaftTimeout if isinstance(first, RaftTimeout) else Overloaded
+    return kind(
+        f"{rejected} of {len(outcomes)} commands were not committed, but the others may be; pass "
+        f"return_exceptions=True to get each outcome. The first failure: {first}",
+        committed=None,
+    )
 
 
 def _parts(items: Iterable[Item]) -> list[Part]:

@@ -26,6 +26,7 @@ NodeRequest = Callable[Concatenate["NativeNode", int, int, P], None]
 # Every command or query passes through some of these.
 _propose: Final = keeping_gil(lib.raftify_propose)
 _propose_in_session: Final = keeping_gil(lib.raftify_propose_in_session)
+_propose_each_row: Final = keeping_gil(lib.raftify_propose_each_row)
 _propose_row: Final = keeping_gil(lib.raftify_propose_row)
 _propose_in_session_row: Final = keeping_gil(lib.raftify_propose_in_session_row)
 _read: Final = keeping_gil(lib.raftify_read)
@@ -97,11 +98,15 @@ class NativeNode(Pointer):
 
     def propose_row(self, first_token: int, timeout_ms: int, data: bytes, sizes: array[int], in_session: bool) -> None:
         """Proposes concatenated commands, all or none, with consecutive tokens. `sizes` has the type code `Q`."""
-        function = _propose_in_session_row if in_session else _propose_row
+        function = _propose_in_session_row if in_session else _propose_each_row
         self._call_keeping_gil(function, first_token, data, len(data), *sizes.buffer_info(), timeout_ms)
 
+    def propose_group(self, first_token: int, timeout_ms: int, data: bytes, sizes: array[int]) -> None:
+        """Like `propose_row` outside a session, for commands that the leader must admit together."""
+        self._call_keeping_gil(_propose_row, first_token, data, len(data), *sizes.buffer_info(), timeout_ms)
+
     def propose_many(self, first_token: int, timeout_ms: int, commands: Sequence[bytes]) -> None:
-        """Like `propose_row` outside a session, for commands that are too large to concatenate."""
+        """Like `propose_group`, for commands that are too large to concatenate."""
         buffers = [ffi.from_buffer("uint8_t[]", command) for command in commands]
         rows = [(token, buffer, len(buffer)) for token, buffer in enumerate(buffers, first_token)]
         self._call(lib.raftify_propose_many, ffi.new("raftify_proposal[]", rows), len(rows), timeout_ms)

@@ -237,6 +237,10 @@ class Status:
     failing_tasks: tuple[FailingTask, ...] = ()
     #: The members that are much slower than a voter, which may include this node.
     slow_members: tuple[SlowMember, ...] = ()
+    #: Whether this node has rejected a call with `OverloadTimeout` in the last 5 seconds.
+    overloaded: bool = False
+    #: How many calls on this node have failed with `OverloadTimeout` since it started.
+    overload_timeouts: int = 0
 
     @property
     def is_leader(self) -> bool:

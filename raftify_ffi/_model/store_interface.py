@@ -195,6 +195,8 @@ class Store(ABC):
     activates_format = True
     #: Only members may propose commands that start with these bytes. Empty if no commands are reserved.
     reserved_prefix: bytes = b""
+    #: Commands that start with one of these renew leases, so an overloaded leader logs them first.
+    renewal_prefixes: tuple[bytes, ...] = ()
     #: Whether the store persists its own state. Otherwise it starts empty.
     is_durable = False
     answers_queries = True

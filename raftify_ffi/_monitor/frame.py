@@ -45,6 +45,7 @@ def _notices(status: Status, overview: Overview | None, now: float) -> list[tupl
     quota, expires, verification = status.quota, status.certificate_expires, status.verification
     problems = {
         "this node reports an error": status.error,
+        "this node is overloaded": status.overloaded,
         "the members' states differ": verification and verification.differences,
         "a snapshot replaced a state that differed": verification and verification.replaced_states,
         **{f"the background task {task.name} keeps failing": True for task in status.failing_tasks},

@@ -96,6 +96,9 @@ def metrics_of(
         for member in status.slow_members
     ]
     page.add("slow_member_delay_seconds", "gauge", "The delay of each member that is much slower than a voter.", slow)
+    page.gauge("overloaded", "Whether the node has rejected a call for overload in the last 5 s.", status.overloaded)
+    text = "Number of calls that waited behind other work until shortly before their deadline."
+    page.counter("overload_timeouts_total", text, status.overload_timeouts)
     page.gauge("term", "The node's current term.", status.term)
     page.gauge("voters", "Number of voters in the cluster.", len(status.voters))
     page.gauge("learners", "Number of learners in the cluster.", len(status.learners))

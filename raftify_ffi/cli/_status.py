@@ -333,6 +333,7 @@ class View:
         if (spare := len(sound) - majority) >= 0:
             counted += f", tolerates {spare} {'failure' if spare == 1 else 'failures'}"
         wrong += self._alarms() + self._failing_tasks()
+        wrong += self._overload()
         if self.is_full():
             wrong.append(self.quota_warning())
         expired, expiring = self.certificates()
@@ -356,11 +357,22 @@ class View:
         """Returns whether the cluster is healthy, and the sentence that says why."""
         healthy, summary, reasons = self.verdict()
         # An alarm may be the cause of the first reason, as a pinned write-ahead log is for a full disk.
-        shown = dict.fromkeys([*reasons[:1], *self._alarms()[:1], *self.members_only()._failing_tasks()])
+        shown = dict.fromkeys(
+            [*reasons[:1], *self._alarms()[:1], *self.members_only()._overload(), *self.members_only()._failing_tasks()]
+        )
         return healthy, "; ".join([summary, *shown, *self.hints()])
 
     def _alarms(self) -> list[str]:
         return [status["store_alarm"] for status in self.statuses if status.get("store_alarm")]
+
+    def _overload(self) -> list[str]:
+        nodes = sorted(status["node_id"] for status in self.statuses if status.get("overloaded"))
+        if not nodes:
+            return []
+        return [
+            f"the cluster is overloaded, and rejects some calls on {_differences.nodes(nodes)}; send fewer or "
+            "cheaper calls, since a restart does not help"
+        ]
 
     def _failing_tasks(self) -> list[str]:
         """Describes each background task that keeps failing, with the reason of the first node on which it does."""

@@ -43,6 +43,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_propose(n, 1, d, 1, -2, e);
         raftify_propose_many(n, &proposal, 1, -2, e);
         raftify_propose_row(n, 1, d, 1, &1, 1, -2, e);
+        raftify_propose_each_row(n, 1, d, 1, &1, 1, -2, e);
         raftify_propose_in_session(n, 1, d, 1, -2, e);
         raftify_propose_in_session_row(n, 1, d, 1, &1, 1, -2, e);
         raftify_withdraw(n, &1, 1, e);

@@ -314,6 +314,7 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         switch_revision: 0,
         digest_version: input.int_in_range(0..=2)?,
         repairs: input.arbitrary()?,
+        awaits_admission: true,
         release: String::new(),
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         enforce_state_quota: false,
@@ -370,7 +371,7 @@ fn forward(input: &mut Unstructured<'_>, core: &Core) -> Result<Forward> {
         } else {
             raw
         };
-        proposals.push(ForwardedProposal { sequence, data: data.into(), kind, place: None, timeout_ms: 0 });
+        proposals.push(ForwardedProposal { sequence, data: data.into(), kind, ..Default::default() });
     }
     Ok(Forward {
         term: near(input, core.term())?,

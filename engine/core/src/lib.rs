@@ -24,6 +24,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
 
 mod actions;
+mod admission;
 mod apply;
 mod clock;
 mod compatibility;
@@ -65,7 +66,7 @@ mod verification;
 pub use crate::actions::{Actions, Fetch, Outbound, PeerMessage, SnapshotSend};
 pub use crate::apply::session_notes::SessionNotes;
 pub use crate::apply::sessions::open_sessions;
-pub use crate::clock::Micros;
+pub use crate::clock::{answer_margin, Micros};
 pub use crate::core::replay::Replay;
 pub use crate::core::settings::after_setting;
 pub use crate::core::start::{new_log, CoreOptions};

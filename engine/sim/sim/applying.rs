@@ -15,7 +15,7 @@ use super::event::Event;
 use super::integrity;
 use super::machine::{self, SWITCH_VERSION};
 use super::profile::Sabotage;
-use super::units::Place;
+use super::units::{Place, SECOND};
 use super::world::World;
 
 impl World {
@@ -27,7 +27,20 @@ impl World {
         let delay = skewed(self.draws.machine(at.0), low, high);
         let slow = self.hosts.get(&at.0).map_or((0, 0), |h| h.slow_machine);
         let slow = if self.now < slow.1 { slow.0 } else { 0 };
-        self.after(delay + slow, Event::Machine(at));
+        self.after(delay + slow + self.cost_of_next_batch(at), Event::Machine(at));
+    }
+
+    fn cost_of_next_batch(&self, at: Place) -> u64 {
+        let host = &self.hosts[&at.0];
+        let Some(MachineRequest::Apply(batch)) = host.life.as_ref().and_then(|life| life.machine.queue.front()) else {
+            return 0;
+        };
+        let usual = if self.turmoil { self.profile.command_cost } else { 0 };
+        let commands = batch.commands().filter_map(|(_, data)| data.first_chunk().copied().map(u64::from_le_bytes));
+        let cost: u64 = commands.map(|command| self.clients.costs.get(&command).copied().unwrap_or(usual)).sum();
+        // A node that replays its log would otherwise still be busy long after the run.
+        let limit = if usual > 0 { SECOND } else { u64::MAX };
+        (cost * host.cost_factor).min(limit)
     }
 
     pub fn machine_done(&mut self, at: Place) {

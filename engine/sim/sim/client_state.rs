@@ -61,6 +61,8 @@ pub struct Clients {
     /// The results, kept for scenarios if `keep` is set.
     pub results: BTreeMap<Token, Result<Reply, Error>>,
     pub keep: bool,
+    /// The time that these commands take to apply, instead of the profile's.
+    pub costs: BTreeMap<u64, u64>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 

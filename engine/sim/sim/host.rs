@@ -76,6 +76,8 @@ pub struct Host {
     pub lost: bool,
     /// Each request to the state machine takes longer by the first value, until the second.
     pub slow_machine: (u64, u64),
+    /// Multiplies the cost of each command on this node.
+    pub cost_factor: u64,
     /// The state machine gives up at its next request.
     pub machine_fails: bool,
     /// The state machine goes wrong, and the cluster has to find that out (S17, divergence).
@@ -147,6 +149,7 @@ impl Host {
             put_back: false,
             lost: false,
             slow_machine: (0, 0),
+            cost_factor: 1,
             machine_fails: false,
             lie: None,
             program: Vec::new(),

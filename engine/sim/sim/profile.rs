@@ -214,6 +214,9 @@ pub struct Profile {
     /// The size of each disk in bytes, if it is limited (S38, disk space).
     #[serde(default)]
     pub disk_size: Option<u64>,
+    /// The time that each command takes to apply while faults and clients act (S39, admission).
+    #[serde(default)]
+    pub command_cost: u64,
     pub sabotage: Option<Sabotage>,
 
     // ---- for drawing a run; a script has its acts already
@@ -275,6 +278,7 @@ impl Profile {
             durable_machine: false,
             tells: false,
             spares: true,
+            command_cost: 0,
             versions: 0,
             formats: 0,
             fragments: false,
@@ -433,6 +437,8 @@ impl Profile {
         }
         if !profile.steady && !profile.planned && rng.chance(0.08) {
             profile.draw_degradation(rng);
+        } else if !profile.steady && !profile.planned && rng.chance(0.15) {
+            profile.command_cost = profile.client_every * pick(rng, &[1, 2, 5]);
         }
         profile
     }

@@ -48,6 +48,9 @@ impl World {
             let excused = self.hosts[&at.0].late_until.max(deadline) + deadline / 4;
             assert!(self.now <= excused, "VIOLATION: request {token} ended {} µs late", self.now - deadline);
         }
+        if result.as_ref().is_err_and(Error::is_overload_timeout) {
+            self.count("calls rejected for overload");
+        }
         if let Some((asked_at, term)) = pending.asked {
             self.check_recovery(token, asked_at, term);
         }

@@ -119,6 +119,7 @@ impl Shrinker {
             sessions,
             fault_every,
             client_every,
+            command_cost,
             lasting,
             first_leader_cut,
             config

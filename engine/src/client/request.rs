@@ -15,7 +15,7 @@ use super::session::Session;
 use super::session_window::{CommandSlot, WINDOW};
 use super::timing::{RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::request::{InSession, Reply, Request, Token};
+use crate::request::{late_for_window, InSession, Reply, Request, Token};
 use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::client::changes_nothing;
 
@@ -140,7 +140,14 @@ async fn in_session(
     loop {
         let slot = match held {
             Some(slot) => slot,
-            None => held.insert(session.take(cluster, token).await?),
+            None => {
+                let since = Instant::now();
+                let slot = session.take(cluster, token).await?;
+                if deadline.is_some_and(|deadline| slot.is_too_late(since, deadline)) {
+                    return Err(late_for_window());
+                }
+                held.insert(slot)
+            }
         };
         let call = ClientCall::InSession(slot, data);
         let result = attempts(cluster, &call, deadline, progress, first.take()).await;

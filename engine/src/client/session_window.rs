@@ -7,6 +7,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::deadlines::for_the_node;
+use crate::core::answer_margin;
 use crate::request::{Attempt, InSession, Token, SESSION_WINDOW};
 use crate::sys::locks::lock;
 
@@ -22,6 +23,8 @@ pub(super) struct Window {
     pub(super) outstanding: BTreeMap<u64, Token>,
     /// The highest number of an abandoned command that may still be applied, or 0 if there was none.
     abandoned: u64,
+    /// When a command last found the window full.
+    full_at: Option<Instant>,
     /// Set once the session has expired on the cluster.
     pub(super) expired: bool,
 }
@@ -70,6 +73,7 @@ impl Window {
         }
         let number = self.next;
         if number >= self.first_open().saturating_add(WINDOW) {
+            self.full_at = Some(Instant::now());
             return Taken::Full;
         }
         self.next = number.saturating_add(1);
@@ -80,7 +84,7 @@ impl Window {
 
 impl Default for Window {
     fn default() -> Self {
-        Window { next: 1, outstanding: BTreeMap::new(), abandoned: 0, expired: false }
+        Window { next: 1, outstanding: BTreeMap::new(), abandoned: 0, full_at: None, expired: false }
     }
 }
 
@@ -135,6 +139,14 @@ impl CommandSlot {
         let attempt = Attempt { retry, caller_timeout_ms: left_ms.map_or(0, |ms| ms.max(1)) };
         let first_open = lock(&self.open.window).first_open();
         InSession { session: self.open.session, sequence: self.sequence, first_open, attempt }
+    }
+
+    /// Whether a full window has delayed the command from `since` until shortly before its deadline (S39, admission).
+    pub(super) fn is_too_late(&self, since: Instant, deadline: Instant) -> bool {
+        let micros_from =
+            |time| u64::try_from(deadline.saturating_duration_since(time).as_micros()).unwrap_or(u64::MAX);
+        let was_full = lock(&self.open.window).full_at.is_some_and(|at| at >= since);
+        was_full && micros_from(Instant::now()) < answer_margin(micros_from(since))
     }
 
     /// Releases the number of a command that may still be applied.

@@ -671,6 +671,7 @@ impl Driver {
             }
             status.leader_id = None;
             status.uptime = None;
+            status.overloaded = false;
             status.failing_tasks.clear();
             status.slow_members.clear();
             for peer in status.peers.values_mut() {

@@ -33,6 +33,11 @@ pub(crate) enum Input {
         proposals: Vec<(Token, Bytes)>,
         timeout: Timeout,
     },
+    /// Commands that the leader admits one by one.
+    SeparateProposals {
+        proposals: Vec<(Token, Bytes)>,
+        timeout: Timeout,
+    },
     /// Commands that are applied at most once, however often they are retried.
     ProposalsInSession {
         proposals: Vec<(Token, Bytes)>,
@@ -107,7 +112,9 @@ impl Input {
             Input::Request { token, .. } | Input::Join { token, .. } | Input::PrepareStop { token, .. } => {
                 waiting.push(*token)
             }
-            Input::Proposals { proposals, .. } | Input::ProposalsInSession { proposals, .. } => {
+            Input::Proposals { proposals, .. }
+            | Input::SeparateProposals { proposals, .. }
+            | Input::ProposalsInSession { proposals, .. } => {
                 waiting.extend(proposals.iter().map(|(token, _)| *token));
             }
             Input::Reads { tokens, .. } => waiting.extend(tokens),

@@ -132,6 +132,11 @@ impl Node {
         self.submit_proposals(proposals, |proposals| Input::Proposals { proposals, timeout })
     }
 
+    /// Like [`Node::propose_many`], for the commands of separate calls. An overloaded leader may admit only some.
+    pub fn propose_each(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
+        self.submit_proposals(proposals, |proposals| Input::SeparateProposals { proposals, timeout })
+    }
+
     /// Accepts all of these commands, or none. The node retries each until its outcome is known or its deadline
     /// passes, but it is applied at most once. The commands use this node's session, which the first one opens and
     /// which ends with the node.

@@ -61,6 +61,8 @@ impl NodeShared {
             replies: None,
             shares: Vec::new(),
             slow_members: Vec::new(),
+            overloaded: false,
+            overload_timeouts: 0,
             failing_tasks: Vec::new(),
         };
         NodeShared {

@@ -42,7 +42,10 @@ def costs(
 
 
 def heartbeat(command: C) -> C:
-    """Marks a command that only keeps something alive. It costs read scopes no barrier (`_calls/call_marks.py`)."""
+    """Marks a command that only keeps something alive, and may be applied twice.
+
+    An overloaded leader logs it first, and it costs read scopes no barrier (`_calls/call_marks.py`).
+    """
     command.is_heartbeat = True
     return command
 

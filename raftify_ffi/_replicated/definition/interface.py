@@ -101,6 +101,13 @@ class Interface:
         """Returns the prefix of every encoded call of the command: a four-element array, up to the arguments."""
         return b"\x94" + b"".join(map(msgpack.encode, (self.name, version or self.version, command)))
 
+    def heartbeats(self) -> Iterator[tuple[str, str]]:
+        """Yields the class name and the command name of each heartbeat of the parts."""
+        for part in self.parts.values():
+            for name in part.layout.commands_in(self.version, None):
+                if getattr(getattr(part.cls, name, None), "is_heartbeat", False):
+                    yield part.kind, name
+
     def places(self) -> Iterator[tuple[str, str]]:
         """Yields the name of each field and part, with the name of its parent part, or `""` at the top level."""
         for name in (*self.fields, *self.parts):
@@ -122,3 +129,14 @@ class Interface:
 def in_format(interfaces: dict[int, Interface], format: int) -> dict[int, Interface]:
     """Returns the same versions with the fields and commands of one library format."""
     return {version: one.in_format(format) for version, one in interfaces.items()}
+
+
+def heartbeat_prefixes(interfaces: dict[int, Interface]) -> tuple[bytes, ...]:
+    """Returns how the encoded calls of all heartbeats begin. A client's call names version 1."""
+    prefixes = {
+        b"\x95" + b"".join(map(msgpack.encode, (kind, version, name)))
+        for interface in interfaces.values()
+        for kind, name in interface.heartbeats()
+        for version in (1, interface.version)
+    }
+    return tuple(sorted(prefixes))

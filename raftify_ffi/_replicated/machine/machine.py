@@ -34,7 +34,7 @@ from ..._util.latch import Latch
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from ..definition.alarm_handlers import interfaces_for_state
 from ..definition.hashes import hash_of, possible_hashes
-from ..definition.interface import Interface, in_format
+from ..definition.interface import Interface, heartbeat_prefixes, in_format
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
 from ..definition.replicated import Replicated, check_fields, versions_of
 from ..definition.signature import Signature, wrong_call
@@ -113,6 +113,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         hashes = tuple((number, hash_of(one)[:8].hex()) for number, one in self.interfaces.items())
         self.supported_versions = hashes[-_MAX_VERSIONS:]
         self.possible_hashes = {number: possible_hashes(one) for number, one in self.declared.items()}
+        self.renewal_prefixes = heartbeat_prefixes(self.declared)
         self.obstacles = activation_obstacles(type(state))
         #: The node sets this.
         self.code_checks: CodeChecks | None = None

@@ -16,6 +16,7 @@ from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
 from ..._replicated.api.classes import Method, P, Query
 from .breaker import CircuitBreaker
+from .heartbeats import send_heartbeat
 from .upgrade import check_release
 
 T = TypeVar("T")
@@ -49,10 +50,16 @@ class PartProxy:
 
     async def call(self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:
-            if self._breaker is None:
+            if self._breaker is None and not method.is_heartbeat:
                 return await self.caller.call(method, args, kwargs, self._limit, self._path, True, self._headroom)
-            send = partial(self.caller.call, method, args, kwargs, self._limit, self._path, True, self._headroom)
-            return await self._breaker.call(send, self.caller.limit(self._limit), is_query=isinstance(method, Query))
+
+            limit = self.caller.limit(self._limit)
+            send = partial(self.caller.call, method, args, kwargs, self._limit, self._path, headroom=self._headroom)
+            if method.is_heartbeat:
+                send = partial(send_heartbeat, send, limit or self.caller.default_timeout)
+            if self._breaker is None:
+                return await send()
+            return await self._breaker.call(send, limit, is_query=isinstance(method, Query))
         except Refused as refusal:
             check_release(method, refusal)
             raise

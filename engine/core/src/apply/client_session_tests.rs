@@ -133,7 +133,7 @@ fn a_committed_command_counts_as_done_only_once_its_session_has_let_it_pass() {
         // The machine is busy, so the table of sessions has not come to this command yet.
         match in_session {
             true => core.submit(2, Request::ProposeInSession(place(77, 1, 1), "x".into()), Some(1000)),
-            false => core.submit(2, Request::Propose("x".into()), Some(1000)),
+            false => core.submit(2, Request::Propose("x".into()), Some(50_000)),
         }
         Said::of(&mut core);
         core.begin_turn(100_000, 1);

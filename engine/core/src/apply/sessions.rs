@@ -337,6 +337,12 @@ impl Sessions {
         }
     }
 
+    /// Returns the outcome of a command, if the table has seen it and still remembers it.
+    pub fn outcome(&self, (session, sequence): CommandName) -> Option<EarlierApply> {
+        let session = self.open.get(&session)?;
+        Some(session.done.get(session.find(sequence).ok()?)?.earlier_apply())
+    }
+
     /// The number of further commands that the table can take without evicting a session.
     pub fn room(&self) -> u64 {
         COMMANDS.saturating_sub(self.commands) as u64

@@ -6,7 +6,8 @@ use super::propose::Proposed;
 use super::Core;
 use crate::disk::admission::{room_for, Admission};
 use crate::membership::change::Change;
-use crate::requests::forward::check_forwarded_size;
+use crate::prepare::routes::ForwardRoute;
+use crate::requests::forward::{check_forwarded_size, forwarded_candidate};
 use crate::requests::leader_transfer::Cause;
 use crate::requests::operation::Operation;
 use crate::types::budget::limit_for;
@@ -47,16 +48,21 @@ impl Core {
         }
         self.follow_leadership();
         let waiting = self.requests.uncommitted_bytes().saturating_add(self.prepare.held_bytes());
-        let outcome = match self.prepare.holds_forward(&self.local, &self.peers, &self.pipeline, &forward) {
+        self.observe_load();
+        let last_index = self.consensus.last_index();
+        let route = self.prepare.route_forward(&self.local, &self.peers, &self.pipeline, last_index, from, &forward);
+        let outcome = match route {
             _ if self.is_over_budget && waiting >= self.local.config.max_proposal_size => Err(Error::not_done(
                 ErrorCode::Overloaded,
                 format!("commands of {waiting} bytes are waiting on the leader, and its max_buffer_bytes is full; try again later"),
             )),
-            true => match self.prepare.hold_forward(&self.local, &self.requests, from, forward) {
-                Ok(true) => return,
-                refused => refused.map(|_| None),
+            ForwardRoute::Queue => match self.prepare.hold_forward(&self.local, &self.requests, from, forward) {
+                Ok(()) => return,
+                Err(error) => Err(error),
             },
-            false => self.append_forwarded(from, forward),
+            ForwardRoute::Later => Ok(None),
+ForwardRoute::Bypass => { self.prepare.admission.suspend(); self.append_forwarded(from, forward) }
+            ForwardRoute::Log => self.append_forwarded(from, forward),
         };
         match outcome {
             Ok(Some((first_index, term))) => {
@@ -88,7 +94,7 @@ impl Core {
         let mut entries = Entries::for_shared(forward.proposals.iter().map(|proposal| &proposal.data));
         let mut bytes = self.requests.uncommitted_bytes();
         let behind = self.consensus.committed_entries_after(self.pipeline.applied());
-        for proposal in forward.proposals {
+        for proposal in &forward.proposals {
             bytes = bytes.saturating_add(proposal.data.len() as u64);
             check_forwarded_size(&self.local, proposal.data.len() as u64)?;
             let limit = limit_for(proposal.data.len() as u64, self.local.config.max_uncommitted_size);
@@ -122,6 +128,8 @@ impl Core {
         let count = entries.len() as u64;
         let at = if entries.is_empty() { None } else { self.append(entries) };
         if let Some((first, _)) = at {
+            let command = |(index, proposal)| Some((index, forwarded_candidate(from, proposal)?.caller));
+            self.prepare.admission.logged(self.local.now, (first..).zip(&forward.proposals).filter_map(command));
             self.commit_coalescer.note_proposer(&self.consensus, from, first.saturating_add(count).saturating_sub(1));
         }
         Ok(at)

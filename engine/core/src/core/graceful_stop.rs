@@ -21,8 +21,12 @@ impl Core {
             return self.requests.answer(token, Err(error));
         }
         // The commands that were submitted earlier in this turn still get their chance.
+        self.prepare.admission.skips_ramp = true;
         self.send_session_commands();
         self.flush_proposals();
+        if !self.prepare.has_held_for_round(&self.local, &self.peers, &self.pipeline) {
+            self.run_prepare_step();
+        }
         self.stop = Some(GracefulStop::begin(&self.local, token, timeout));
         self.snapshots.keep_log_for_restart();
     }
@@ -42,7 +46,7 @@ impl Core {
             return;
         }
         let machine = self.machine_progress();
-        let Core { stop: Some(stop), local, consensus, peers, transfers, requests, .. } = self else { return };
+        let Core { stop: Some(stop), local, consensus, peers, transfers, .. } = self else { return };
 
         let hands_over = consensus.is_leader() && majority_stays(local, consensus, peers, false);
         if hands_over && !has_uncommitted_commands(local, consensus) {
@@ -50,8 +54,10 @@ impl Core {
         }
 
         if let Some((token, result)) = stop.advance(local, consensus, peers, machine) {
-            requests.end_calls_from(0, &stopping_error(local));
-            requests.answer(token, result.map(|()| Reply::Done));
+            self.prepare.return_held(&mut self.requests);
+            self.deliver_held_answers();
+            self.requests.end_calls_from(0, &stopping_error(&self.local));
+            self.requests.answer(token, result.map(|()| Reply::Done));
         }
     }
 }

@@ -44,6 +44,7 @@ impl Core {
             enforce_state_quota: self.local.config.enforce_state_quota && self.local.config.state_quota > 0,
             digest_version: self.local.config.digest_version,
             repairs: self.local.config.repairs,
+            awaits_admission: true,
             release: RELEASE.to_owned(),
         }
     }

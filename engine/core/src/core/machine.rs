@@ -40,6 +40,7 @@ impl Core {
                 break;
             };
             requests.batch_built(&mut built);
+            self.prepare.admission.meter.queued(local.now, built.batch.last_index, built.batch.entries.len() as u64);
             pipeline.queue_batch(local, out, built);
             self.request_digest();
         }

@@ -1,6 +1,7 @@
 //! [`Core`], the top layer. Its methods are in these files, by job. No feature imports it.
 
 mod admin;
+mod admission;
 mod cluster;
 mod committed;
 mod divergence;

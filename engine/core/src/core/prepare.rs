@@ -2,11 +2,11 @@
 
 use super::Core;
 use crate::prepare::held::Waiter;
+use crate::prepare::round::Judged;
 use crate::requests::operation::Operation;
 use crate::requests::INTERNAL_TOKEN;
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode};
-use crate::types::prepare::PrepareMode;
 use crate::types::wire::ForwardAnswer;
 
 impl Core {
@@ -19,13 +19,14 @@ impl Core {
 
     /// Advances the step as far as it can go without further input.
     pub(super) fn run_prepare_step(&mut self) {
-        if self.local.config.prepare == PrepareMode::Never || self.local.failed.is_some() {
+        if self.local.failed.is_some() {
             return;
         }
         self.follow_leadership();
         if !self.consensus.is_leader() {
             return;
         }
+        self.prepare.find_copies(&self.consensus, &self.pipeline);
         self.prepare.settle(&self.local, &self.peers, &self.pipeline, &self.requests);
         self.deliver_held_answers();
         if self.takes_proposals() {
@@ -35,24 +36,44 @@ impl Core {
                 entries.push(EntryKind::Fragment, Vec::new());
                 self.append_own(entries);
             }
-            let Core { local, consensus, peers, pipeline, program, prepare, requests, log_time, disk, out, .. } = self;
-            if prepare.has_round_work(self.transfers.is_draining())
-                && prepare.may_begin_round(local, consensus, peers, pipeline, program)
-                && !disk.must_wait(local, prepare.next_room(pipeline), prepare.has_open_fragments())
-            {
-                prepare.begin_round(local, peers, pipeline, requests, log_time, out);
-                self.deliver_held_answers();
-            }
+            self.serve_queue();
             self.finish_round();
         }
         self.transfers.finish_drain(&self.local, &mut self.consensus, self.prepare.is_busy(&self.pipeline));
     }
 
+    /// Passes the next held commands to a round, or straight to the log (S39, admission).
+    fn serve_queue(&mut self) {
+        let Core { local, consensus, peers, pipeline, program, prepare, requests, log_time, disk, out, .. } = self;
+        let last_index = consensus.last_index();
+        if !prepare.has_round_work(self.transfers.is_draining()) || prepare.awaits_room(last_index) {
+            return;
+        }
+        let needs_round = prepare.has_held_for_round(local, peers, pipeline);
+        if (needs_round && !prepare.may_begin_round(local, consensus, peers, pipeline, program))
+            || disk.must_wait(local, prepare.next_room(pipeline), prepare.has_open_fragments())
+        {
+            return;
+        }
+
+        let time_us = log_time.next(local.wall_us, local.now);
+        if needs_round {
+            prepare.begin_round(local, peers, pipeline, requests, (last_index, time_us), out);
+            self.deliver_held_answers();
+        } else {
+            let admitted = prepare.admit(local, pipeline, requests, last_index, time_us);
+            self.log_held(&admitted);
+        }
+    }
+
     /// Logs the accepted commands and queues the other answers, once the verdicts are known.
     fn finish_round(&mut self) {
-        let Some(judged) = self.prepare.take_judged(&self.local, &self.peers, &mut self.pipeline, &mut self.out) else {
-            return;
-        };
+        if let Some(judged) = self.prepare.take_judged(&self.local, &self.peers, &mut self.pipeline, &mut self.out) {
+            self.log_held(&judged);
+        }
+    }
+
+    fn log_held(&mut self, judged: &Judged) {
         let (entries, mut last) = (judged.entries(&self.local), None);
         if !entries.is_empty() {
             let Some((first, _)) = self.append(entries) else {
@@ -60,7 +81,7 @@ impl Core {
                 let text = "raft rejected prepared commands; please report this bug";
                 return self.fail(Error::unknown(ErrorCode::Internal, text));
             };
-            self.prepare.round_logged(&judged, first);
+            self.prepare.round_logged(self.local.now, judged, first);
             last = Some(self.consensus.last_index());
         }
         self.deliver_held_answers();

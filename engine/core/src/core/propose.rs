@@ -94,7 +94,10 @@ impl Core {
     fn append_unsent(&mut self) {
         self.follow_leadership();
         let (count, bytes, sizes) = self.requests.unsent_sizes();
-        if self.prepare.holds_commands(&self.local, &self.peers, &self.pipeline, count, bytes, sizes) {
+        if self.prepare.needs_round(&self.local, &self.peers, &self.pipeline, count, bytes, sizes)
+            || self.requests.has_unsent_retry()
+            || !self.prepare.admits_all(self.consensus.last_index(), self.requests.unsent_commands(&self.local))
+        {
             self.prepare.hold_unsent(&self.local, &mut self.requests);
         }
         let (entries, requests, others) =
@@ -102,6 +105,11 @@ impl Core {
         if !entries.is_empty() {
             match self.append(entries) {
                 Some((first, term)) => {
+                    let (id, now) = (self.local.id, self.local.now);
+                    let command = |(index, request): (u64, &u64)| {
+                        Some((index, self.requests.get(*request)?.candidate(id, now)?.caller))
+                    };
+                    self.prepare.admission.logged(now, (first..).zip(&requests).filter_map(command));
                     for (index, request) in (first..).zip(requests) {
                         self.requests.mark_appended(request, index, term);
                     }

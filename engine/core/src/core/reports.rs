@@ -14,6 +14,7 @@ impl Core {
             self.snapshots.archive_position.advance_to(report.archive_position);
             self.transfers.ranking.backoff.adopt_if_newer(self.local.now, report.backoff.unwrap_or_default());
             self.peers.receive_report(&self.local, from, report);
+            self.observe_members();
             if self.peers.is_stopping(from) {
                 self.transfers.abort_transfer_to(&mut self.consensus, from);
             }
@@ -45,6 +46,7 @@ impl Core {
         let report = MemberReport {
             start: self.local.start,
             applied_index: self.applied(),
+            command_ns: self.prepare.admission.meter.command_ns(),
             priority: self.local.config.priority,
             can_serve: self.can_serve(),
             has_stepped_down: ranking.has_stepped_down,

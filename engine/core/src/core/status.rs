@@ -166,6 +166,8 @@ impl Core {
                 .chain(self.local.config.shares.iter().cloned())
                 .collect(),
             slow_members: self.transfers.ranking.slow_members(&self.local, &self.peers),
+            overloaded: self.prepare.admission.status.is_overloaded(self.local.now),
+            overload_timeouts: self.prepare.admission.status.timeouts,
             failing_tasks: self.failing_tasks.clone(),
         }
     }

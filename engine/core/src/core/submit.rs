@@ -10,8 +10,10 @@ use crate::graceful_stop::stopping_error;
 use crate::machine_versions::check_joiner;
 use crate::membership::change::Change;
 use crate::requests::operation::Operation;
+use crate::requests::pending::Source;
 use crate::requests::queries::check_stale_state;
 use crate::types::address;
+use crate::types::budget::Account;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::raft_message::decode_message;
 use crate::types::request::{Reply, Request, Ticket, Timeout, Token};
@@ -148,12 +150,26 @@ impl Core {
         }
     }
 
-    /// Submits commands. Each gets its own completion later.
+    /// Like [`Core::submit`], for the client with this account. Clients take turns (S39, admission).
+    pub fn submit_for(&mut self, client: &Account, token: Token, request: Request, timeout: Option<Micros>) {
+        let number = self.requests.next_number();
+        self.submit(token, request, timeout);
+        self.requests.set_source(number, Source { client: (client.id() as u32).max(1), joins_previous: false });
+    }
+
+    /// Submits commands that the leader admits together. Each gets its own completion later.
     pub fn propose(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
+        let second = self.requests.next_number().saturating_add(1);
+        self.propose_each(proposals, timeout);
+        self.requests.set_source(second, Source { client: 0, joins_previous: true });
+    }
+
+    /// Submits commands that the leader admits one by one.
+    pub fn propose_each(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
         self.take_commands(proposals, timeout, Operation::Command);
     }
 
-    /// Like [`Core::propose`], but retries each command until its deadline, as long as its outcome can still
+    /// Like [`Core::propose_each`], but retries each command until its deadline, as long as its outcome can still
     /// be determined. Each is still applied at most once (`own_session`).
     pub fn propose_in_session(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
         self.take_commands(proposals, timeout, Operation::in_own_session);

@@ -56,6 +56,7 @@ impl Core {
         self.tick_ranking();
         self.are_reports_due = true;
         self.tick_requests();
+        self.observe_members();
         self.queries.tick(&self.local, &mut self.requests, &mut self.out);
         for (node, answer) in self.prepare.keepalives(&self.local) {
             self.forwards.answer(&self.local, &mut self.out, node, answer);
@@ -110,6 +111,7 @@ impl Core {
             let mut entries = self.own_entries();
             self.roll_calls.append_if_due(&self.local, &self.consensus, &self.peers, &mut entries);
             self.append_own(entries);
+            self.observe_load();
             self.send_session_commands();
             self.flush_proposals();
             self.run_prepare_step();
@@ -128,6 +130,7 @@ impl Core {
             self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
             self.manage_disk();
             self.feed_machine();
+            self.observe_load();
             self.requests.end_graces_early(&self.local, &self.consensus, &self.peers, &self.pipeline);
             let follows_log = self.follows_log();
             self.queries.ask_machine(&self.local, &self.pipeline, &mut self.requests, &mut self.out, follows_log);
@@ -160,6 +163,7 @@ impl Core {
             self.snapshots.forget(limit, is_pending);
             self.consensus.log_mut().free_some();
         }
+        self.count_overload_timeouts();
         Actions { completions: self.requests.take_completions(), ..std::mem::take(&mut self.out) }
     }
 

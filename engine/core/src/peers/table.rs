@@ -83,6 +83,8 @@ pub(crate) struct PeerInfo {
     pub digest_version: u32,
     /// Whether the peer can take part in a repair (S26, repair).
     pub repairs: bool,
+    /// Whether the peer's forwards may wait for admission in any library format (S39, admission).
+    pub awaits_admission: bool,
     /// The version of the peer's library; empty if not announced.
     pub release: String,
     /// The language runtime of the peer's state machine; empty if not announced.
@@ -279,6 +281,7 @@ impl PeerTable {
             switch_revision: newer.map_or((hello.start, hello.switch_revision), |info| info.switch_revision),
             digest_version: hello.digest_version,
             repairs: hello.repairs,
+            awaits_admission: hello.awaits_admission,
             release: language_name(&hello.release),
             language: language_name(&hello.language),
             quota: AnnouncedQuota { bytes: hello.state_quota, enforced: hello.enforce_state_quota },

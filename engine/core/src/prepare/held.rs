@@ -1,11 +1,13 @@
-//! The commands that the leader holds for the prepare step, in arrival order.
+//! The commands that the leader holds for admission or for the prepare step, in arrival order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::admission::{Arrival, Caller};
 use crate::apply::sessions::CommandName;
 use crate::clock::Micros;
+use crate::requests::pending::Source;
 use crate::requests::Requests;
 use crate::types::entry_context::Origin;
 use crate::types::entry_kind::EntryKind;
@@ -26,6 +28,10 @@ pub(super) struct Held {
     pub kind: EntryKind,
     pub data: Bytes,
     pub place: Option<InSession>,
+    pub caller: Caller,
+    pub source: Source,
+    pub arrival: Arrival,
+    /// When it stops waiting, which is shortly before its caller does.
     pub deadline: Option<Micros>,
     /// One for each copy of the command, oldest first.
     pub waiters: Vec<Waiter>,
@@ -45,6 +51,10 @@ impl Held {
         self.place.is_some_and(|place| place.attempt.retry)
     }
 
+    pub fn is_in_client_session(&self) -> bool {
+        self.place.is_some() && self.source.is_client()
+    }
+
     fn add_copy(&mut self, copy: Held) {
         if let (Some(place), Some(other)) = (&mut self.place, copy.place) {
             // `first_open` stays as it is: the batch being judged may contain an earlier command of this session,
@@ -61,12 +71,13 @@ impl Held {
 /// The position of a command in the arrival order.
 pub(super) type Ticket = u64;
 
-/// Each command is in `ready`, in `waiting`, or in the batch that the state machine is judging.
+/// Each command is in `ready`, in `waiting`, in the batch that the state machine is judging, or among the copies.
 #[derive(Default)]
 pub(super) struct HeldCommands {
     all: BTreeMap<Ticket, Held>,
     names: BTreeMap<CommandName, Ticket>,
-    ready: BTreeSet<Ticket>,
+    /// No set is empty.
+    ready: BTreeMap<Caller, BTreeSet<Ticket>>,
     waiting: BTreeSet<Ticket>,
     /// The deadlines of the commands in `ready` and `waiting`.
     deadlines: BTreeSet<(Micros, Ticket)>,
@@ -75,11 +86,12 @@ pub(super) struct HeldCommands {
 }
 
 impl HeldCommands {
-    /// Queues a command. A copy of a held session command joins it, and so keeps its place.
-    pub fn add(&mut self, command: Held) {
+    /// Queues a command, and returns its ticket. A copy of a held session command joins it instead, and so keeps its place.
+    pub fn add(&mut self, command: Held) -> Option<Ticket> {
         let name = command.name();
         if let Some(first) = name.and_then(|name| self.all.get_mut(self.names.get(&name)?)) {
-            return first.add_copy(command);
+            first.add_copy(command);
+            return None;
         }
         let ticket = self.next;
         self.next = ticket.saturating_add(1);
@@ -87,13 +99,14 @@ impl HeldCommands {
         self.bytes = self.bytes.saturating_add(command.data.len() as u64);
         self.all.insert(ticket, command);
         self.put_back(ticket, false);
+        Some(ticket)
     }
 
     /// Returns a command from a batch to its place in the queue.
     pub fn put_back(&mut self, ticket: Ticket, waits: bool) {
         let Some(command) = self.all.get(&ticket) else { return };
         self.deadlines.extend(command.deadline.map(|deadline| (deadline, ticket)));
-        if waits { &mut self.waiting } else { &mut self.ready }.insert(ticket);
+        if waits { &mut self.waiting } else { self.ready.entry(command.caller).or_default() }.insert(ticket);
     }
 
     /// Whether a request still waits for this command. If none does, the command is removed.
@@ -111,19 +124,68 @@ impl HeldCommands {
         self.all.get(&ticket)
     }
 
-    pub fn first_ready(&mut self) -> Option<(Ticket, &mut Held)> {
-        let ticket = *self.ready.first()?;
-        Some((ticket, self.all.get_mut(&ticket)?))
+    pub fn place_mut(&mut self, ticket: Ticket) -> Option<&mut InSession> {
+        self.all.get_mut(&ticket)?.place.as_mut()
+    }
+
+    /// Returns the first ready command of each caller.
+    pub fn heads(&self) -> impl Iterator<Item = (Caller, Ticket)> + '_ {
+        self.ready.iter().filter_map(|(caller, tickets)| Some((*caller, *tickets.first()?)))
+    }
+
+    pub fn head_of(&self, caller: Caller) -> Option<Ticket> {
+        self.ready.get(&caller)?.first().copied()
+    }
+
+    pub fn oldest_ready(&self) -> Option<&Held> {
+        self.get(self.heads().map(|(_, ticket)| ticket).min()?)
+    }
+
+    /// Returns a caller's first ready command, and those that must be admitted with it.
+    pub fn group(&self, caller: Caller) -> impl Iterator<Item = Ticket> + '_ {
+        let mut tickets = self.ready.get(&caller).into_iter().flatten().copied();
+        let joins = |ticket: &Ticket| self.get(*ticket).is_some_and(|command| command.source.joins_previous);
+        tickets.next().into_iter().chain(tickets.take_while(joins))
+    }
+
+    pub fn take_group(&mut self, caller: Caller) -> Vec<Ticket> {
+        let tickets: Vec<Ticket> = self.group(caller).collect();
+        tickets.iter().for_each(|ticket| self.take(*ticket));
+        tickets
+    }
+
+    /// Takes all ready commands out of the queue, oldest first.
+    pub fn take_ready(&mut self) -> Vec<Ticket> {
+        let mut tickets: Vec<Ticket> = self.ready.values().flatten().copied().collect();
+        tickets.sort_unstable();
+        tickets.iter().for_each(|ticket| self.take(*ticket));
+        tickets
+    }
+
+    /// Whether the newest held command of its session says that the caller no longer waits for this one.
+    pub fn is_abandoned(&self, command: &Held) -> bool {
+        let Some((session, sequence)) = command.name() else { return false };
+        let newest = self.names.range((session, sequence)..=(session, u64::MAX)).next_back();
+        newest.and_then(|(_, ticket)| self.get(*ticket)?.place).is_some_and(|place| place.first_open > sequence)
     }
 
     /// Takes a command out of the queue, for a batch. Later copies still join it.
     pub fn take(&mut self, ticket: Ticket) {
-        if !self.ready.remove(&ticket) {
-            self.waiting.remove(&ticket);
+        let Some(command) = self.all.get(&ticket) else { return };
+        if let Some(tickets) = self.ready.get_mut(&command.caller) {
+            tickets.remove(&ticket);
+            if tickets.is_empty() {
+                self.ready.remove(&command.caller);
+            }
         }
-        if let Some(deadline) = self.all.get(&ticket).and_then(|command| command.deadline) {
+        self.waiting.remove(&ticket);
+        if let Some(deadline) = command.deadline {
             self.deadlines.remove(&(deadline, ticket));
         }
+    }
+
+    pub fn remove_all(&mut self, tickets: Vec<Ticket>) -> Vec<Held> {
+        tickets.into_iter().filter_map(|ticket| self.remove(ticket)).collect()
     }
 
     pub fn remove(&mut self, ticket: Ticket) -> Option<Held> {
@@ -146,7 +208,9 @@ impl HeldCommands {
     }
 
     pub fn wake(&mut self) {
-        self.ready.append(&mut self.waiting);
+        for ticket in std::mem::take(&mut self.waiting) {
+            self.put_back(ticket, false);
+        }
     }
 
     pub fn has_ready(&self) -> bool {

@@ -11,22 +11,31 @@
 //! A held request is in the state `Forwarded`, on the leader too. `routes` takes requests in and answers them, `round`
 //! runs one batch, `fragments` lets a command span rounds, and `quota` decides how many commands fit.
 //!
+//! Commands that wait for admission use the same queue (S39, admission). `turns` chooses the next ones, which skip the
+//! round unless one needs a verdict. `copies` answers the retries of logged commands.
+//!
 //! Invariants:
 //! - At most one batch is prepared or uncommitted at a time.
 //! - Between the start of a round and its end, no entry is appended that changes the state or the session table.
-//! - Everything in [`PrepareStep`] belongs to one term of leadership, except `open_at` and `command_index`.
+//! - Everything in [`PrepareStep`] belongs to one term of leadership, except `open_at`, `command_index` and a part of
+//!   `admission`.
 
+#[cfg(test)]
+mod admission_tests;
+mod copies;
 mod fragments;
 pub(crate) mod held;
 pub(crate) mod quota;
-mod round;
-mod routes;
+pub(crate) mod round;
+pub(crate) mod routes;
+mod turns;
 mod unlogged;
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use crate::actions::Actions;
+use crate::admission::AdmissionControl;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::compatibility::needs_switch;
@@ -43,6 +52,7 @@ use crate::types::machine::MachineRequest;
 use crate::types::machine_version::PREPARE_FORMAT;
 use crate::types::prepare::{PrepareBatch, PrepareMode};
 use crate::types::wire::ForwardAnswer;
+use copies::Copies;
 use fragments::Spanning;
 use held::{Held, HeldCommands, Waiter};
 use quota::{enforced_quota, Growth};
@@ -61,6 +71,8 @@ pub(crate) struct PrepareStep {
     /// The last entry that may change the library format.
     format_index: u64,
     held: HeldCommands,
+    copies: Copies,
+    pub admission: AdmissionControl,
     /// Entries that need no verdict. They follow the accepted commands of the current or next round.
     extra: Vec<Held>,
     round: Option<Round>,
@@ -157,8 +169,8 @@ impl PrepareStep {
     }
 
     /// The disk space that the next command needs, unless the state machine rewrites it.
-    pub fn next_room(&mut self, pipeline: &ApplyPipeline) -> Room {
-        room_for(pipeline, 1, self.held.first_ready().map_or(0, |(_, command)| command.data.len() as u64))
+    pub fn next_room(&self, pipeline: &ApplyPipeline) -> Room {
+        room_for(pipeline, 1, self.held.oldest_ready().map_or(0, |command| command.data.len() as u64))
     }
 
     /// Whether only a part of the accepted batch is committed. The state machine should get it in one piece, so that
@@ -198,6 +210,7 @@ impl PrepareStep {
             command_index: self.command_index,
             interrupted: term != 0 && open_at != 0 && self.command_index <= open_at,
             outbox,
+            admission: std::mem::take(&mut self.admission).for_next_term(),
             ..PrepareStep::default()
         };
         true
@@ -207,6 +220,7 @@ impl PrepareStep {
     pub(crate) fn settle(&mut self, local: &Local, peers: &PeerTable, pipeline: &ApplyPipeline, requests: &Requests) {
         self.growth.applied(pipeline.applied_index(), enforced_quota(local, peers).or(local.config.prepare_room));
         self.release_confirmed(pipeline, requests);
+        self.answer_copies(local, pipeline, requests);
         self.expire_held(local);
     }
 
@@ -263,9 +277,9 @@ impl PrepareStep {
             || config.prepare_command_size.is_some_and(|large| bytes >= large && sizes.any(|size| size >= large))
     }
 
-    /// Whether this leader must hold the next `count` commands instead of appending them. `bytes` is at least the sum
+    /// Whether this leader must pass the next `count` commands through a round. `bytes` is at least the sum
     /// of their `sizes`.
-    pub(crate) fn holds_commands(
+    pub(crate) fn needs_round(
         &self,
         local: &Local,
         peers: &PeerTable,
@@ -280,9 +294,15 @@ impl PrepareStep {
         let can_ask = has_prepare_format(local) || self.awaits_format(local);
         (can_ask && self.needs_verdicts(local, pipeline, count, bytes, sizes))
             || needs_switch(local)
-            || self.held.len() > 0
-            || !self.extra.is_empty()
+            || self.round.is_some()
+            || self.offers_all()
             || self.may_pass_quota(local, peers, pipeline, count, bytes)
+    }
+
+    /// Whether the held commands must pass through a round.
+    pub(crate) fn has_held_for_round(&self, local: &Local, peers: &PeerTable, pipeline: &ApplyPipeline) -> bool {
+        let sizes = self.held.iter().map(|command| command.data.len() as u64);
+        self.needs_round(local, peers, pipeline, self.held.len(), self.held.bytes(), sizes)
     }
 
     /// Puts the commands of the current round back, and tells the state machine to drop its uncommitted work.

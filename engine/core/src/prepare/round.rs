@@ -10,12 +10,12 @@ use super::{has_prepare_format, PrepareStep};
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::Forecast;
+use crate::clock::Micros;
 use crate::compatibility::needs_switch;
 use crate::consensus::Consensus;
 use crate::disk::admission::{no_room, room_for};
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::log_time::LogTime;
 use crate::machine_versions::Program;
 use crate::peers::table::PeerTable;
 use crate::repair::pending_repair;
@@ -36,6 +36,9 @@ pub(super) struct Round {
     /// The request to the state machine. `None` if it is not asked.
     request: Option<u64>,
     pub time_us: u64,
+    began_at: Micros,
+    /// Whether a transaction was open at that time.
+    began_in_transaction: bool,
     pub tickets: Vec<Ticket>,
     /// The bytes of the commands that the state machine was given.
     pub bytes: u64,
@@ -55,6 +58,10 @@ pub(crate) struct Judged {
 }
 
 impl Judged {
+    pub(super) fn without_verdicts(proposals: Vec<Held>, time_us: u64) -> Self {
+        Judged { proposals, accepted: 0, fragment: None, time_us }
+    }
+
     fn waiters(&self) -> impl Iterator<Item = (&Held, Waiter)> + Clone {
         self.proposals.iter().flat_map(|held| held.waiters.iter().map(move |waiter| (held, *waiter)))
     }
@@ -119,7 +126,7 @@ impl PrepareStep {
         peers: &PeerTable,
         pipeline: &mut ApplyPipeline,
         requests: &Requests,
-        log_time: &mut LogTime,
+        (last_index, time_us): (u64, u64),
         out: &mut Actions,
     ) {
         // The state machine has already admitted a command that has fragments.
@@ -134,16 +141,24 @@ impl PrepareStep {
                 self.held.take(ticket);
                 (vec![ticket], self.held.get(ticket).map(|command| command.proposal(local.now)).into_iter().collect())
             }
-            None => self.take_batch(local, pipeline, requests, asks, room.filter(|_| !full)),
+            None => self.take_batch(local, pipeline, requests, last_index, asks, room.filter(|_| !full)),
         };
-        let time_us = log_time.next(local.wall_us, local.now);
         let request = (asks && !tickets.is_empty()).then(|| pipeline.next_id());
         let verdicts = request.is_none().then(|| vec![PrepareVerdict::Log; tickets.len()]);
         let bytes = request.map_or(0, |_| proposals.iter().map(|proposal| proposal.data.len() as u64).sum());
         let is_short = room_for(pipeline, tickets.len() as u64, bytes).for_growth > local.disk_room().for_growth;
         let no_room = (is_short && !full && continued.is_none()).then(|| no_room(local));
         let full = full || no_room.is_some();
-        self.round = Some(Round { request, time_us, tickets, bytes, verdicts, no_room });
+        self.round = Some(Round {
+            request,
+            time_us,
+            began_at: local.now,
+            began_in_transaction: self.in_transaction,
+            tickets,
+            bytes,
+            verdicts,
+            no_room,
+        });
         let Some(id) = request else { return };
         self.dirty = true;
         self.awaits_replay |= self.interrupted;
@@ -161,13 +176,14 @@ impl PrepareStep {
         }));
     }
 
-    /// Takes the oldest commands that fit into one batch, and into `room` bytes of state. If the state machine will be
+    /// Takes the next commands that fit into one batch, and into `room` bytes of state. If the state machine will be
     /// asked, commands whose outcome is already decided are answered instead.
     fn take_batch(
         &mut self,
         local: &Local,
         pipeline: &ApplyPipeline,
         requests: &Requests,
+        last_index: u64,
         asks: bool,
         room: Option<u64>,
     ) -> (Vec<Ticket>, Vec<Proposal>) {
@@ -176,11 +192,17 @@ impl PrepareStep {
         let max_count = local.config.machine_batch_entries.min(pipeline.sessions.room());
         let disk_room = local.disk_room().for_growth;
         let (mut tickets, mut proposals, mut bytes) = (Vec::new(), Vec::new(), 0u64);
-        while let Some((ticket, command)) = self.held.first_ready() {
-            let proposal = command.proposal(local.now);
-            if !self.held.is_awaited(ticket, requests, self.term) {
+        let term = self.term;
+        let mut candidates = match self.offers_all() {
+            true => self.held.take_ready(),
+            false => self.take_turns(local, last_index, |held, ticket| held.is_awaited(ticket, requests, term)),
+        }
+        .into_iter();
+        for ticket in candidates.by_ref() {
+            if !self.held.is_awaited(ticket, requests, term) {
                 continue;
             }
+            let Some(proposal) = self.held.get(ticket).map(|command| command.proposal(local.now)) else { continue };
             let count = (tickets.len() as u64).saturating_add(1);
             let total = bytes.saturating_add(proposal.data.len() as u64);
             let fits = count <= max_count
@@ -188,22 +210,23 @@ impl PrepareStep {
                 && (disk_room == 0 || room_for(pipeline, count, total).for_growth <= disk_room)
                 && room.is_none_or(|room| self.growth.estimate(count, total) <= room);
             if !fits && !tickets.is_empty() {
+                self.held.put_back(ticket, false);
                 break;
             }
-            if asks && self.answer_from_session(pipeline) {
+            if asks && self.answer_from_session(pipeline, ticket) {
                 continue;
             }
-            self.held.take(ticket);
             tickets.push(ticket);
             proposals.push(proposal);
             bytes = total;
         }
+        candidates.for_each(|ticket| self.held.put_back(ticket, false));
         (tickets, proposals)
     }
 
-    /// Removes the first ready command if its session has already decided its outcome. Returns whether it has.
-    fn answer_from_session(&mut self, pipeline: &ApplyPipeline) -> bool {
-        let Some((ticket, Held { place: Some(place), .. })) = self.held.first_ready() else { return false };
+    /// Removes a command if its session has already decided its outcome. Returns whether it has.
+    fn answer_from_session(&mut self, pipeline: &ApplyPipeline, ticket: Ticket) -> bool {
+        let Some(place) = self.held.place_mut(ticket) else { return false };
         self.unlogged.advance(place);
         let forecast = pipeline.sessions.forecast(*place);
         let answer = self.unlogged.answer((place.session, place.sequence)).cloned();
@@ -259,6 +282,7 @@ impl PrepareStep {
         let round = self.round.take_if(|round| round.verdicts.is_some())?;
         let asked = round.request.is_some();
         let mut logged = Vec::with_capacity(round.tickets.len());
+        let mut answered = Vec::new();
         let mut fragment = None;
         for (ticket, verdict) in round.tickets.into_iter().zip(round.verdicts.unwrap_or_default()) {
             if let PrepareVerdict::Fragment(data) = verdict {
@@ -275,7 +299,11 @@ impl PrepareStep {
                     PrepareVerdict::OverQuota(_) if blames_quota => PrepareVerdict::Full,
                     verdict => verdict,
                 };
-                logged.extend(self.follow_verdict(local, pipeline, command, verdict, asked, full));
+                let caller = command.caller;
+                match self.follow_verdict(local, pipeline, command, verdict, asked, full) {
+                    Some(command) => logged.push(command),
+                    None => answered.push(caller),
+                }
             }
         }
         if fragment.is_none() && self.spanning.is_some() {
@@ -287,6 +315,11 @@ impl PrepareStep {
             }
         }
         let accepted = if asked { (logged.len() as u64).saturating_add(u64::from(fragment.is_some())) } else { 0 };
+        if round.began_in_transaction || self.in_transaction {
+            self.admission.transaction_ran();
+        } else if asked {
+            self.admission.round_ended(round.began_at, logged.len() as u64, &answered);
+        }
         if self.spanning.is_none() {
             logged.append(&mut self.extra);
         }
@@ -377,7 +410,7 @@ impl PrepareStep {
                     (false, _) => command.waiters.extend(copies),
                     (true, verdict) => {
                         let (kind, data) = (EntryKind::Rejection, Bytes::new());
-                        let marker = Held { kind, data, place: command.place, deadline: None, waiters: copies };
+                        let marker = Held { kind, data, deadline: None, waiters: copies, ..command };
                         self.extra.extend(Some(marker).filter(|marker| !marker.waiters.is_empty()));
                         if let PrepareVerdict::Rewrite(data) = verdict {
                             command.data = data;
@@ -413,7 +446,9 @@ impl PrepareStep {
     }
 
     /// Records that a round's entries are in the log, from index `first` on.
-    pub(crate) fn round_logged(&mut self, judged: &Judged, first: u64) {
+    pub(crate) fn round_logged(&mut self, now: Micros, judged: &Judged, first: u64) {
+        let commands = (first..).zip(judged.waiters()).filter(|(_, (held, _))| held.kind.is_command());
+        self.admission.logged(now, commands.map(|(index, (held, _))| (index, held.caller)));
         for (index, (_, waiter)) in (first..).zip(judged.waiters()) {
             self.tell(waiter, ForwardAnswer { taken: true, first_index: index, ..ForwardAnswer::default() });
         }

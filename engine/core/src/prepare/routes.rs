@@ -10,22 +10,34 @@ use bytes::Bytes;
 use super::held::{Held, Waiter};
 use super::unlogged::Answer;
 use super::{has_prepare_format, PrepareStep};
+use crate::admission::Caller;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::{answer_margin, Micros};
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::requests::forward::check_forwarded_size;
+use crate::requests::forward::{check_forwarded_size, forwarded_candidate};
 use crate::requests::operation::ProposalPayload;
+use crate::requests::pending::Source;
 use crate::requests::Requests;
 use crate::types::budget::limit_for;
 use crate::types::cluster::NodeId;
 use crate::types::entry_context::Origin;
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::prepare::PrepareMode;
 use crate::types::rejection::Rejection;
 use crate::types::request::InSession;
 use crate::types::wire::{Forward, ForwardAnswer};
+
+pub(crate) enum ForwardRoute {
+    Log,
+    /// It should wait for admission, but its sender runs an older release.
+    Bypass,
+    Queue,
+    /// The sender must try again.
+    Later,
+}
 
 /// The proof that this node still led when the answers of a round were computed.
 enum Confirmation {
@@ -45,7 +57,9 @@ impl PrepareStep {
         let count = count.saturating_add(self.held.len()).saturating_add(self.extra.len() as u64);
         let limit = limit_for(bytes, local.config.max_uncommitted_size);
         let bytes = bytes.saturating_add(self.held.bytes()).saturating_add(uncommitted_bytes);
-        if count <= local.config.max_pending_proposals && bytes <= limit {
+        // Each member may have that many, so that a full one does not shut out the others.
+        let max_count = local.config.max_pending_proposals.saturating_mul(local.cluster.members().len() as u64);
+        if count <= max_count && bytes <= limit {
             return Ok(());
         }
         let text = format!(
@@ -55,54 +69,87 @@ impl PrepareStep {
         Err(Error::not_done(ErrorCode::Overloaded, text))
     }
 
-    fn hold(&mut self, local: &Local, payload: ProposalPayload, timeout: Option<Micros>, waiter: Waiter) {
+    fn hold(
+        &mut self,
+        local: &Local,
+        payload: ProposalPayload,
+        source: Source,
+        timeout: Option<Micros>,
+        waiter: Waiter,
+    ) {
         let ProposalPayload { kind, data, place } = payload;
         let deadline = timeout.map(|left| local.now.saturating_add(left.saturating_sub(answer_margin(left))));
-        let held = Held { kind, data, place, deadline, waiters: vec![waiter] };
-        match kind {
-            EntryKind::Command | EntryKind::CommandInSession => self.held.add(held),
-            _ => self.extra.push(held),
+        let caller = match local.config.renewal_prefixes.iter().any(|prefix| data.starts_with(prefix)) {
+            true => Caller::Renewals,
+            false => source.caller(waiter.origin.node, place.map(|place| place.session)),
+        };
+        let arrival = self.admission.arrival(local.now, timeout);
+        let held = Held { kind, data, place, caller, source, arrival, deadline, waiters: vec![waiter] };
+        if !kind.is_command() {
+            return self.extra.push(held);
         }
+
+        // A state machine that judges every command never sees a copy, because its rounds ask the session table.
+        let is_judged = local.config.prepare == PrepareMode::Always;
+        let may_be_logged = held.is_retry() && held.is_in_client_session() && !is_judged;
+        let ticket = self.held.add(held);
+        self.copies.unchecked.extend(ticket.filter(|_| may_be_logged));
     }
 
     /// Moves this node's unsent commands into the step. Other requests stay where they are.
     pub(crate) fn hold_unsent(&mut self, local: &Local, requests: &mut Requests) {
         let uncommitted_bytes = requests.uncommitted_bytes();
-        requests.hand_over_unsent(local, self.term, |request, payload, timeout| {
+        requests.hand_over_unsent(local, self.term, |request, payload, source, timeout| {
             self.check_held_limits(local, uncommitted_bytes, 1, payload.data.len() as u64)?;
-            self.hold(local, payload, timeout, Waiter { origin: local.origin(request), forward: None });
+            self.hold(local, payload, source, timeout, Waiter { origin: local.origin(request), forward: None });
             Ok(())
         });
     }
 
-    /// Whether this forward has to go through the step.
-    pub(crate) fn holds_forward(
+    /// Decides where the proposals of a forward go.
+    pub(crate) fn route_forward(
         &self,
         local: &Local,
         peers: &PeerTable,
         pipeline: &ApplyPipeline,
+        last_index: u64,
+        from: NodeId,
         forward: &Forward,
-    ) -> bool {
-        let sizes = forward.proposals.iter().map(|proposal| proposal.data.len() as u64);
-        self.holds_commands(local, peers, pipeline, forward.proposals.len() as u64, sizes.clone().sum(), sizes)
-            && forward
-                .proposals
-                .iter()
-                .all(|proposal| EntryKind::from_number(proposal.kind).is_some_and(EntryKind::is_batched))
+    ) -> ForwardRoute {
+        let proposals = &forward.proposals;
+        if !proposals.iter().all(|it| EntryKind::from_number(it.kind).is_some_and(EntryKind::is_batched)) {
+            return ForwardRoute::Log;
+        }
+
+        let sizes = proposals.iter().map(|proposal| proposal.data.len() as u64);
+        if self.needs_round(local, peers, pipeline, proposals.len() as u64, sizes.clone().sum(), sizes) {
+            // Without the format, the sender may run a release that expects a single answer.
+            return if has_prepare_format(local) { ForwardRoute::Queue } else { ForwardRoute::Later };
+        }
+
+        // An older release sends deadlines only if it has the prepare step.
+        let has_step = local.config.prepare != PrepareMode::Never && has_prepare_format(local);
+        let can_wait = has_step || peers.info(from).is_some_and(|info| info.awaits_admission);
+        let has_retry = proposals.iter().any(|it| it.place.is_some_and(|place| place.retry));
+        let commands = proposals.iter().filter_map(|proposal| forwarded_candidate(from, proposal));
+        let is_admitted = self.admits_all(last_index, commands);
+        if can_wait && (has_retry || !is_admitted) {
+            ForwardRoute::Queue
+        } else if is_admitted {
+            ForwardRoute::Log
+        } else {
+            ForwardRoute::Bypass
+        }
     }
 
-    /// Takes all proposals of a forward into the step. Returns false if the sender should retry later.
+    /// Takes all proposals of a forward into the queue.
     pub(crate) fn hold_forward(
         &mut self,
         local: &Local,
         requests: &Requests,
         from: NodeId,
         forward: Forward,
-    ) -> Result<bool> {
-        if !has_prepare_format(local) {
-            // The sender may run a release that expects a single answer.
-            return Ok(false);
-        }
+    ) -> Result<()> {
         let sizes = || forward.proposals.iter().map(|proposal| proposal.data.len() as u64);
         check_forwarded_size(local, sizes().max().unwrap_or(0))?;
         self.check_held_limits(local, requests.uncommitted_bytes(), forward.proposals.len() as u64, sizes().sum())?;
@@ -110,12 +157,12 @@ impl PrepareStep {
             let Some(kind) = EntryKind::from_number(proposal.kind) else { continue };
             let place = proposal.place.map(InSession::from).unwrap_or_default();
             let place = (kind == EntryKind::CommandInSession).then_some(place);
-            let timeout = (proposal.timeout_ms > 0).then(|| Micros::from(proposal.timeout_ms).saturating_mul(1000));
+            let (source, timeout) = (Source::of(&proposal), proposal.timeout());
             let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };
             let waiter = Waiter { origin, forward: Some(forward.number) };
-            self.hold(local, ProposalPayload { kind, data: proposal.data, place }, timeout, waiter);
+            self.hold(local, ProposalPayload { kind, data: proposal.data, place }, source, timeout, waiter);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Queues the outcome of one proposal.
@@ -168,7 +215,7 @@ impl PrepareStep {
         }
     }
 
-    fn tell_result(&mut self, waiter: Waiter, data: Bytes, applied: u64) {
+    pub(super) fn tell_result(&mut self, waiter: Waiter, data: Bytes, applied: u64) {
         self.tell(waiter, ForwardAnswer { result: Some(data), already_at: applied, ..ForwardAnswer::default() });
     }
 
@@ -179,17 +226,27 @@ impl PrepareStep {
                 true => {
                     "the command timed out while its changes were replicated, and was not committed; raise its timeout"
                 }
+                false if self.admission.has_waited_for_load(command.arrival) => {
+                    self.reject_for_overload(local, command);
+                    continue;
+                }
                 false => {
                     "the command timed out while it waited on the leader behind other writes, and was not committed"
                 }
             };
-            if command.is_retry() && has_prepare_format(local) {
-                self.answer_unlogged(command, Err(Rejection::new(ErrorCode::Timeout, text)));
-            } else {
-                // A client would otherwise use its last moments for a retry, and end with an unknown outcome.
-                let error = Error { lasting: command.place.is_some(), ..Error::not_done(ErrorCode::Timeout, text) };
-                self.fail_held(&command, &error);
-            }
+            // A client would otherwise use its last moments for a retry, and end with an unknown outcome.
+            let error = Error { lasting: command.place.is_some(), ..Error::not_done(ErrorCode::Timeout, text) };
+            self.time_out(local, command, error);
+        }
+    }
+
+    /// Fails a command that was not logged in time. For a retry, only an entry makes that final. Without the format
+    /// for it, the error describes this attempt alone, and the caller's outcome stays unknown.
+    pub(super) fn time_out(&mut self, local: &Local, command: Held, error: Error) {
+        if command.is_retry() && has_prepare_format(local) {
+            self.answer_unlogged(command, Err(Rejection::new(error.code, &error.message)));
+        } else {
+            self.fail_held(&command, &error);
         }
     }
 
@@ -209,7 +266,7 @@ impl PrepareStep {
                 requests.forget(request);
             }
         }
-        (self.held, self.extra, self.answers) = Default::default();
+        (self.held, self.copies, self.extra, self.answers) = Default::default();
     }
 
     /// Returns the answers that keep the senders of held forwards from giving them up. Called on every tick.

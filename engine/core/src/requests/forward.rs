@@ -22,9 +22,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use super::accepted_forwards::AcceptedForwards;
 use super::lost_leader::overwritten;
 use super::operation::ProposalPayload;
-use super::pending::RequestState;
+use super::pending::{RequestState, Source};
 use super::Requests;
 use crate::actions::{Actions, PeerMessage};
+use crate::admission::Candidate;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
@@ -32,8 +33,8 @@ use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
+use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
-use crate::types::prepare::PrepareMode;
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedPlace, ForwardedProposal};
 
 /// The size in bytes at which a forward is split, to keep messages small.
@@ -95,6 +96,13 @@ pub(crate) fn check_forwarded_size(local: &Local, size: u64) -> Result<()> {
     Ok(())
 }
 
+/// Describes a command from the node `from` for admission. Other proposals need none.
+pub(crate) fn forwarded_candidate(from: NodeId, proposal: &ForwardedProposal) -> Option<Candidate> {
+    EntryKind::from_number(proposal.kind).filter(|kind| kind.is_command())?;
+    let session = proposal.place.map(|place| place.session);
+    Some(Candidate { is_forwarded: true, ..Source::of(proposal).candidate(from, session, proposal.timeout()) })
+}
+
 impl Forwards {
     /// Forgets this node's own forwards. One that it has accepted must still be recognised when it is repeated, or it
     /// would be rejected although it was appended.
@@ -154,10 +162,18 @@ impl Forwards {
                 }
                 requests.unsent.pop_front();
                 pending.state = RequestState::Forwarded { term };
-                let is_prepared = local.config.prepare != PrepareMode::Never;
-                let timeout_ms = if is_prepared { pending.timeout_ms(local.now) } else { 0 };
+                let timeout_ms = pending.timeout_ms(local.now);
+                let Source { client, joins_previous } = pending.source;
                 let (kind, place) = (kind.to_number(), place.map(ForwardedPlace::from));
-                proposals.push(ForwardedProposal { timeout_ms, sequence: request, data, kind, place });
+                proposals.push(ForwardedProposal {
+                    timeout_ms,
+                    sequence: request,
+                    data,
+                    kind,
+                    place,
+                    client,
+                    joins_previous,
+                });
                 if alone {
                     break;
                 }

@@ -12,7 +12,7 @@ use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
 use crate::{Core, EntryKind, PeerMessage};
 
 fn proposals() -> Vec<ForwardedProposal> {
-    vec![ForwardedProposal { sequence: 1, data: "x".into(), kind: 0, place: None, timeout_ms: 0 }]
+    vec![ForwardedProposal { sequence: 1, data: "x".into(), kind: 0, ..Default::default() }]
 }
 
 /// Returns what the node answers to a forward of its present term that is meant for the process
@@ -96,8 +96,7 @@ fn a_change_of_more_members_than_a_call_may_name_is_refused_wherever_it_comes_fr
             sequence: 1,
             data,
             kind: EntryKind::ChangeMembers.to_number(),
-            place: None,
-            timeout_ms: 0,
+            ..Default::default()
         }];
         let mut core = leader(3, true);
         core.receive_forward(3, Forward { term: 3, start: 5, number: 1, proposals, to_start: 7 });
@@ -194,8 +193,7 @@ fn what_is_too_much_is_refused_wherever_it_comes_from() {
         let ended = core.poll().completions.pop().and_then(|completion| completion.result.err());
         let ended = ended.map(|error| (error.code, error.committed));
         assert_eq!(ended, Some((code, Committed::No)), "{number}");
-        let proposals =
-            vec![ForwardedProposal { sequence: 1, data: "four".into(), kind: 0, place: None, timeout_ms: 0 }];
+        let proposals = vec![ForwardedProposal { sequence: 1, data: "four".into(), kind: 0, ..Default::default() }];
         let (answer, added) = answered(&mut core, Forward { term: 3, start: 5, number: 1, proposals, to_start: 7 });
         assert_eq!((answer.taken, added), (!also_forwarded, u64::from(!also_forwarded)), "{number}");
         assert_eq!(ErrorCode::from_i32(answer.code), also_forwarded.then_some(code), "{number}");
@@ -252,13 +250,8 @@ fn what_a_leader_refuses_of_anothers_change_names_the_argument() {
     let mut core = leader(3, true);
     let nowhere = MemberChange::Add { id: 9, addr: "nowhere".into(), learner: false };
     let data = Change::of(&[nowhere]).encode_to_vec().into();
-    let proposals = vec![ForwardedProposal {
-        sequence: 1,
-        data,
-        kind: EntryKind::ChangeMembers.to_number(),
-        place: None,
-        timeout_ms: 0,
-    }];
+    let proposals =
+        vec![ForwardedProposal { sequence: 1, data, kind: EntryKind::ChangeMembers.to_number(), ..Default::default() }];
     let (answer, _) = answered(&mut core, Forward { term: 3, start: 5, number: 1, proposals, to_start: 7 });
     assert_eq!((answer.code, answer.field.as_str()), (ErrorCode::InvalidConfig as i32, "addr"), "{}", answer.message);
 }

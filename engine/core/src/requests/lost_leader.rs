@@ -47,9 +47,7 @@ impl Requests {
         let end = local.now.saturating_add(local.grace());
         if leader != 0 {
             self.graces.retain(|grace| grace.term != term);
-            for request in std::mem::take(&mut self.later).into_iter().rev() {
-                self.unsent.push_front(request);
-            }
+            self.release_later();
             self.own.resume();
         }
         if lost_leader != 0 && !self.pending.is_empty() {

@@ -59,7 +59,7 @@ use deadlines::Deadlines;
 use lost_leader::Grace;
 use operation::{Operation, SessionCommand};
 use own_session::OwnSession;
-use pending::{Pending, PendingBytes, PendingRequests, RequestState};
+use pending::{Pending, PendingBytes, PendingRequests, RequestState, Source};
 use watches::Watches;
 
 /// The token for this node's internal requests, whose completions are discarded.
@@ -84,6 +84,8 @@ pub(crate) struct Requests {
     query_count: usize,
     /// The completions that the next poll returns.
     completions: Vec<Completion>,
+    /// The number of calls that have failed for overload since the last poll.
+    overload_timeouts: u64,
     bytes: PendingBytes,
     /// Bytes of entries that this node appended as the leader and has not yet applied.
     uncommitted_bytes: u64,
@@ -120,6 +122,10 @@ impl Requests {
         std::mem::take(&mut self.completions)
     }
 
+    pub fn take_overload_timeouts(&mut self) -> u64 {
+        std::mem::take(&mut self.overload_timeouts)
+    }
+
     /// The number that the next request will have.
     pub fn next_number(&self) -> u64 {
         self.pending.next()
@@ -151,6 +157,14 @@ impl Requests {
     /// Retries a request on the next tick, or with the next leader.
     pub fn retry_later(&mut self, request: u64) {
         self.later.push(request);
+    }
+
+    /// Queues the requests that were put off, in the order of their calls. A leader may return them in another order.
+    fn release_later(&mut self) {
+        if !self.later.is_empty() {
+            self.unsent.extend(std::mem::take(&mut self.later));
+            self.unsent.make_contiguous().sort_unstable();
+        }
     }
 
     /// Makes a membership change wait until the cluster has reached its goals, and sets its state if one is given.
@@ -195,7 +209,7 @@ impl Requests {
         if consensus.leader_id() != 0 {
             self.led_at = local.now;
         }
-        self.unsent.extend(std::mem::take(&mut self.later));
+        self.release_later();
         self.own.resume();
         self.end_overdue_graces(local, consensus, peers);
     }
@@ -253,11 +267,23 @@ impl Requests {
             _ => timeout,
         };
         let caller_deadline = caller_timeout.map_or(Micros::MAX, |timeout| local.now.saturating_add(timeout));
-        self.pending.add(Pending { token, operation, state: RequestState::Unsent, bytes, caller_deadline });
+        let source = Source { client: matches!(operation, Operation::InSession(..)).into(), joins_previous: false };
+        self.pending.add(Pending {
+            token,
+            operation,
+            state: RequestState::Unsent,
+            bytes,
+            caller_deadline,
+            accepted_at: local.now,
+            source,
+        });
         self.check_goals(local);
     }
 
     pub(crate) fn answer(&mut self, token: Token, result: Result<Reply>) {
+        if result.as_ref().is_err_and(Error::is_overload_timeout) {
+            self.overload_timeouts = self.overload_timeouts.saturating_add(1);
+        }
         if token != INTERNAL_TOKEN {
             self.completions.push(Completion { token, result });
         }

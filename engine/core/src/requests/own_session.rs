@@ -43,12 +43,18 @@ pub(crate) struct OwnSession {
     pub(super) again: Vec<u64>,
     /// Whether sending is paused until the next tick, because the last attempt was rejected.
     pub(super) paused: bool,
+    /// Whether the commands in `waiting` have found the window full.
+    pub(super) is_backed_up: bool,
     /// The current leader's term, while it is unknown which commands sent to an earlier leader are in the
     /// log.
     pub(super) unsettled: Option<u64>,
 }
 
 impl OwnSession {
+    pub fn is_window_full(&self) -> bool {
+        self.session.is_some() && self.open.len() as u64 >= SESSION_WINDOW
+    }
+
     /// Returns a new number in the session. `None` if the session is not open or has no room.
     pub fn take(&mut self) -> Option<CommandName> {
         let session = self.session?;

@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::operation::Operation;
-use crate::clock::Micros;
+use crate::admission::{Caller, Candidate};
+use crate::clock::{answer_margin, Micros};
+use crate::types::cluster::NodeId;
 use crate::types::request::{Token, FIRST_INTERNAL_TOKEN};
+use crate::types::wire::ForwardedProposal;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestState {
@@ -20,6 +23,40 @@ pub(crate) enum RequestState {
     AwaitingEffect,
 }
 
+/// Where a command has come from, on the node that accepted it (S39, admission).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Source {
+    /// Tells the node's clients apart. 0 is its own application.
+    pub client: u32,
+    /// Whether it must be admitted together with the previous command.
+    pub joins_previous: bool,
+}
+
+impl Source {
+    pub fn of(proposal: &ForwardedProposal) -> Self {
+        Source { client: proposal.client, joins_previous: proposal.joins_previous }
+    }
+
+    pub fn is_client(self) -> bool {
+        self.client != 0
+    }
+
+    pub fn caller(self, node: NodeId, session: Option<u64>) -> Caller {
+        session.map_or(Caller::Connection { node, client: self.client }, Caller::Session)
+    }
+
+    /// Describes a command that has just reached the leader.
+    pub fn candidate(self, node: NodeId, session: Option<u64>, timeout: Option<Micros>) -> Candidate {
+        Candidate {
+            caller: self.caller(node, session),
+            timeout,
+            time_left: timeout,
+            joins_previous: self.joins_previous,
+            is_forwarded: false,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Pending {
     pub token: Token,
@@ -28,9 +65,28 @@ pub(crate) struct Pending {
     pub bytes: u64,
     /// When the caller gives up, or `Micros::MAX`. A client's attempt may time out before that.
     pub caller_deadline: Micros,
+    pub accepted_at: Micros,
+    pub source: Source,
 }
 
 impl Pending {
+    /// Describes a command of the leader `node` for admission. Other requests need none.
+    pub fn candidate(&self, node: NodeId, now: Micros) -> Option<Candidate> {
+        let session = match &self.operation {
+            Operation::Command(_) => None,
+            Operation::InSession(place, _) => Some(place.session),
+            Operation::InOwnSession(command) => command.name.map(|(session, _)| session),
+            _ => return None,
+        };
+        Some(self.source.candidate(node, session, self.time_left(now)))
+    }
+
+    /// Whether only the time that is reserved for an answer is left.
+    pub fn is_near_deadline(&self, now: Micros) -> bool {
+        let timeout = self.caller_deadline.saturating_sub(self.accepted_at);
+        self.time_left(now).is_some_and(|left| left < answer_margin(timeout))
+    }
+
     /// The time until the caller's deadline, if it has one.
     pub fn time_left(&self, now: Micros) -> Option<Micros> {
         (self.caller_deadline < Micros::MAX).then(|| self.caller_deadline.saturating_sub(now))
@@ -182,6 +238,8 @@ mod tests {
             state: RequestState::Unsent,
             bytes: 0,
             caller_deadline: Micros::MAX,
+            accepted_at: 0,
+            source: Source::default(),
         }
     }
 

@@ -2,8 +2,9 @@
 //! A node that does not lead forwards them instead (`forward`).
 
 use super::operation::{Operation, ProposalPayload};
-use super::pending::RequestState;
+use super::pending::{RequestState, Source};
 use super::Requests;
+use crate::admission::Candidate;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
@@ -86,13 +87,32 @@ impl Requests {
         (self.unsent.len() as u64, self.bytes.all, unsent.map(|pending| pending.operation.command_len()))
     }
 
+    pub(crate) fn unsent_commands<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = Candidate> + 'a {
+        self.unsent.iter().filter_map(|request| self.get(*request)?.candidate(local.id, local.now))
+    }
+
+    /// Whether an unsent command of a client may already be in the log.
+    pub(crate) fn has_unsent_retry(&self) -> bool {
+        let mut unsent = self.unsent.iter().filter_map(|request| self.get(*request));
+        unsent.any(|pending| matches!(pending.operation, Operation::InSession(place, _) if place.attempt.retry))
+    }
+
+    /// Sets the source of the requests from number `first` on.
+    pub(crate) fn set_source(&mut self, first: u64, source: Source) {
+        for request in first..self.next_number() {
+            if let Some(pending) = self.pending.get_mut(request) {
+                pending.source = source;
+            }
+        }
+    }
+
     /// Passes each unsent command to `hold`, with its request and its timeout, as if it were forwarded to the leader of
     /// `term`. An error fails the request. Other requests stay unsent.
     pub(crate) fn hand_over_unsent(
         &mut self,
         local: &Local,
         term: u64,
-        mut hold: impl FnMut(u64, ProposalPayload, Option<Micros>) -> Result<()>,
+        mut hold: impl FnMut(u64, ProposalPayload, Source, Option<Micros>) -> Result<()>,
     ) {
         for request in std::mem::take(&mut self.unsent) {
             let Some(pending) = self.pending.get_mut(request) else { continue };
@@ -102,7 +122,7 @@ impl Requests {
                 continue;
             };
             pending.state = RequestState::Forwarded { term };
-            if let Err(error) = hold(request, payload, pending.time_left(local.now)) {
+            if let Err(error) = hold(request, payload, pending.source, pending.time_left(local.now)) {
                 self.complete(request, Err(error));
             }
         }
@@ -225,6 +245,8 @@ mod tests {
     fn committed_entries_free_the_uncommitted_limit() {
         let mut core = lone_leader();
         core.local.config.max_uncommitted_size = 10;
+        // The state machine never answers, so the commands would wait.
+        core.prepare.admission.suspend();
         for token in 1..=20 {
             core.submit(token, Request::Propose("sixsix".into()), None);
             loop {

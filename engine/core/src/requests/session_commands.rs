@@ -7,6 +7,7 @@ use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::types::error::{Committed, Error, ErrorCode};
+use crate::types::request::late_for_window;
 
 /// Whether the request was sent to a leader before this term and has not appeared in the log yet.
 fn is_unsettled(pending: &Pending, term: u64) -> bool {
@@ -63,12 +64,18 @@ impl Requests {
             own.waiting.make_contiguous().sort_unstable();
         }
         let before = unsent.len();
+        let mut too_late = Vec::new();
         while let Some(request) = own.waiting.front().copied() {
+            let is_late = own.is_backed_up && pending.get(request).is_some_and(|it| it.is_near_deadline(local.now));
             // The request may have finished in the meantime, or appeared in the log after all.
             if let Some(Pending { operation: Operation::InOwnSession(command), state: RequestState::Unsent, .. }) =
                 pending.get_mut(request)
             {
                 if command.name.is_none() {
+                    if is_late && !own.is_window_full() {
+                        too_late.extend(own.waiting.pop_front());
+                        continue;
+                    }
                     let Some(name) = own.take() else { break };
                     command.name = Some(name);
                 }
@@ -76,9 +83,13 @@ impl Requests {
             }
             own.waiting.pop_front();
         }
+        own.is_backed_up = !own.waiting.is_empty() && own.is_window_full();
         if !own.waiting.is_empty() && own.session.is_none() && own.opening.is_none() {
             own.opening = Some(pending.next());
             self.accept(local, INTERNAL_TOKEN, Operation::OpenSession, None);
+        }
+        for request in too_late {
+            self.end(request, Err(late_for_window()));
         }
         self.unsent.len() > before
     }

@@ -253,6 +253,8 @@ settings! {
     machine_paused: bool = false, boolean;
     /// Clients may not propose commands that start with these bytes. Empty if none are reserved.
     reserved_prefix: Vec<u8> = Vec::new(), hex;
+    /// Commands that start with one of these renew leases, and never wait behind others (S39, admission).
+    renewal_prefixes: Vec<Vec<u8>> = Vec::new(), hex_list;
     /// When the leader's state machine judges commands before they are logged (S27, prepare step).
     prepare: PrepareMode = PrepareMode::Never, prepare_mode;
     /// With [`PrepareMode::Quota`], commands of at least this many bytes are judged below the quota too.
@@ -408,6 +410,10 @@ fn hex(name: &str, value: &str) -> Result<Vec<u8>> {
     let byte = |pair: &[u8]| u8::try_from((digit(pair.first()?)? << 4) | digit(pair.get(1)?)?).ok();
     let bytes: Option<Vec<u8>> = value.as_bytes().chunks(2).map(byte).collect();
     bytes.ok_or_else(|| Error::config(name, format!("{value:?} is not hexadecimal; use two digits per byte")))
+}
+
+fn hex_list(name: &str, value: &str) -> Result<Vec<Vec<u8>>> {
+    value.split(',').filter(|item| !item.is_empty()).map(|item| hex(name, item)).collect()
 }
 
 fn boolean(name: &str, value: &str) -> Result<bool> {

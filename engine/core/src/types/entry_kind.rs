@@ -142,6 +142,10 @@ impl EntryKind {
         (self.is_of_machine() && !is_of_leader) || self == EntryKind::ReserveId
     }
 
+    pub fn is_command(self) -> bool {
+        matches!(self, EntryKind::Command | EntryKind::CommandInSession)
+    }
+
     /// Whether it may be appended while a batch is being prepared (S27, prepare step).
     pub fn keeps_state(self) -> bool {
         matches!(

@@ -11,6 +11,9 @@ pub struct MemberReport {
     pub sequence: u64,
     #[prost(uint64, tag = "3")]
     pub applied_index: u64,
+    /// The mean time that its recent commands took to apply. 0 if unknown, or during a pause (S39, admission).
+    #[prost(uint64, tag = "30")]
+    pub command_ns: u64,
     #[prost(int64, tag = "4")]
     pub priority: i64,
     /// Whether the sender could serve requests as the leader, once it has applied the log.

@@ -46,6 +46,15 @@ pub enum MemberChange {
 /// of the protocol.
 pub const SESSION_WINDOW: u64 = 1024;
 
+/// The error of a command that has got room in its session's window only shortly before its deadline. If it were sent,
+/// its outcome would probably be unknown (S39, admission).
+pub fn late_for_window() -> Error {
+    Error::overload_timeout(
+        "the command waited behind its caller's earlier ones until shortly before its deadline, and was not sent; \
+         send less, or retry with backoff",
+    )
+}
+
 /// A command's position in its client's session. It ensures that the command is applied at most once, however
 /// often it is retried (Raft thesis §6.3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -127,6 +127,12 @@ pub struct Status {
     /// The members that are much slower than a voter (S42, choice of leader).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slow_members: Vec<SlowMember>,
+    /// Whether this node has rejected a call for overload in the last seconds (S39, admission).
+    #[serde(default)]
+    pub overloaded: bool,
+    /// How many calls on this node have failed for that reason since its start.
+    #[serde(default)]
+    pub overload_timeouts: u64,
     /// The background tasks that keep failing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_tasks: Vec<FailingTask>,

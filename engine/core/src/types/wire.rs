@@ -108,6 +108,9 @@ pub struct Hello {
     /// The version of the library that the sender runs. Only for display.
     #[prost(string, tag = "36")]
     pub release: String,
+    /// Whether the sender's forwards carry deadlines and may be held, in any library format (S39, admission).
+    #[prost(bool, tag = "50")]
+    pub awaits_admission: bool,
 }
 
 /// The kinds of streams between two nodes. Each has its own connection, to avoid head-of-line blocking (S18,
@@ -229,9 +232,22 @@ pub struct ForwardedProposal {
     /// The command's position in its client session, if it belongs to one.
     #[prost(message, optional, tag = "4")]
     pub place: Option<ForwardedPlace>,
-    /// The milliseconds left until the caller's deadline; 0 if it has none, or if the prepare step is not in use.
+    /// The milliseconds left until the caller's deadline; 0 if it has none. See `Hello.awaits_admission`.
     #[prost(uint32, tag = "10")]
     pub timeout_ms: u32,
+    /// Tells the sender's clients apart, so that they take turns. 0 is its own application.
+    #[prost(uint32, tag = "11")]
+    pub client: u32,
+    /// Whether the command must be admitted together with the previous one.
+    #[prost(bool, tag = "12")]
+    pub joins_previous: bool,
+}
+
+impl ForwardedProposal {
+    /// The microseconds left until the caller's deadline.
+    pub fn timeout(&self) -> Option<u64> {
+        (self.timeout_ms > 0).then(|| u64::from(self.timeout_ms).saturating_mul(1000))
+    }
 }
 
 /// An [`InSession`] on the wire.

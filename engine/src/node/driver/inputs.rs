@@ -22,6 +22,10 @@ impl Driver {
                 let timeout = self.take_proposals(&proposals, timeout);
                 self.core.propose(proposals, timeout);
             }
+            Input::SeparateProposals { proposals, timeout } => {
+                let timeout = self.take_proposals(&proposals, timeout);
+                self.core.propose_each(proposals, timeout);
+            }
             Input::ProposalsInSession { proposals, timeout } => {
                 let timeout = self.take_proposals(&proposals, timeout);
                 self.core.propose_in_session(proposals, timeout);

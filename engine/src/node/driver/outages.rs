@@ -271,6 +271,8 @@ mod tests {
             replies: None,
             shares: vec![],
             slow_members: vec![],
+            overloaded: false,
+            overload_timeouts: 0,
             failing_tasks: vec![],
         }
     }

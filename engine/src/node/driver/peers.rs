@@ -160,7 +160,7 @@ impl Driver {
                     let _ = self.threads.work.send(Work::Chunk(Box::new(job)));
                 }
             }
-            Incoming::Call { request, timeout, answer } => {
+            Incoming::Call { client, request, timeout, answer } => {
                 if request.is_reserved(&self.options.config.reserved_prefix) {
                     let text = "this command is reserved for cluster members, and clients cannot propose it; use the public commands of the state machine";
                     let _ = answer.send(Err(Error::not_done(ErrorCode::InvalidArgument, text).lasting()));
@@ -170,7 +170,7 @@ impl Driver {
                 self.next_token = self.next_token.wrapping_add(1).max(FIRST_INTERNAL_TOKEN);
                 self.waiters.insert(token, answer);
                 let timeout = self.timeout(timeout, self.default_timeout(&request));
-                self.core.submit(token, request, timeout);
+                self.core.submit_for(&client, token, request, timeout);
             }
         }
     }

@@ -194,7 +194,12 @@ fn a_call_whose_caller_is_gone_is_forgotten_and_no_other() {
         let (mut driver, _receiver) = driver(forwarding(1), &dir).await;
         let call = |driver: &mut Driver| {
             let (answer, waits) = oneshot::channel();
-            let call = Incoming::Call { request: Request::Read, timeout: Timeout::None, answer: answer.into() };
+            let call = Incoming::Call {
+                client: Default::default(),
+                request: Request::Read,
+                timeout: Timeout::None,
+                answer: answer.into(),
+            };
             driver.turn(|driver| driver.receive(call, &mut Vec::new()));
             waits
         };
@@ -206,8 +211,12 @@ fn a_call_whose_caller_is_gone_is_forgotten_and_no_other() {
         assert_eq!((driver.waiters.len(), pending(&driver.core).0), (1, 2));
         // A request with a deadline ends by it.
         let (answer, mut late) = oneshot::channel();
-        let call =
-            Incoming::Call { request: Request::Read, timeout: Timeout::After(Duration::ZERO), answer: answer.into() };
+        let call = Incoming::Call {
+            client: Default::default(),
+            request: Request::Read,
+            timeout: Timeout::After(Duration::ZERO),
+            answer: answer.into(),
+        };
         driver.turn(|driver| driver.receive(call, &mut Vec::new()));
         driver.turn(Driver::tick);
         let ended = late.try_recv().unwrap().unwrap_err();

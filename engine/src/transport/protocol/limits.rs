@@ -85,6 +85,7 @@ mod tests {
                             kind,
                             place: None,
                             timeout_ms: kind / 2,
+                            ..Default::default()
                         })
                         .collect(),
                     to_start: n[3],

@@ -28,7 +28,11 @@ impl Gate {
             query.account = Some(self.account.clone());
         }
         match self.caller.authorize(&self.shared, Action::Request(&request)) {
-            Ok(()) => self.shared.incoming.send(Incoming::Call { request, timeout, answer }).is_ok(),
+            Ok(()) => self
+                .shared
+                .incoming
+                .send(Incoming::Call { client: self.account.clone(), request, timeout, answer })
+                .is_ok(),
             Err(denied) => {
                 let _ = answer.send(Err(denied));
                 true

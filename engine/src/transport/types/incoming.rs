@@ -7,7 +7,7 @@ use super::backup_stream::BackupRequest;
 use super::lane::Lane;
 use super::outgoing::Outgoing;
 use super::unreachable::Unreachable;
-use crate::budget::FrameCharge;
+use crate::budget::{Account, FrameCharge};
 use crate::cluster::NodeId;
 use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
@@ -150,6 +150,7 @@ pub enum Incoming {
     Backup(BackupRequest),
     /// A request from a client or a joining node. `answer.is_closed()` means that the caller has stopped waiting.
     Call {
+        client: Account,
         request: Request,
         timeout: Timeout,
         answer: AnswerSlot,

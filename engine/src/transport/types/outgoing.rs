@@ -147,7 +147,7 @@ mod tests {
         ) {
             let [term, start, number, to_start] = numbers;
             let proposal = |size: usize| {
-                ForwardedProposal { sequence: term, data: vec![7; size].into(), kind: 1, place: None, timeout_ms: 9 }
+                ForwardedProposal { sequence: term, data: vec![7; size].into(), kind: 1, place: None, timeout_ms: 9, ..Default::default() }
             };
             let forward = Forward { term, start, number, proposals: sizes.into_iter().map(proposal).collect(), to_start };
             let outgoing = Outgoing::from(ItemBody::Forward(forward.clone()));

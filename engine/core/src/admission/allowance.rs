@@ -1,0 +1,191 @@
+//! The decision: which commands may enter the log now.
+
+use std::collections::BTreeMap;
+
+use super::backlog::{Caller, Traffic};
+use super::estimates::Work;
+use super::AdmissionControl;
+use crate::clock::Micros;
+
+/// The next slice is admitted once less than this many are unapplied.
+const REFILL_SLICES: f64 = 1.4;
+/// New commands may cost far more than earlier ones. So only this many may be unapplied, plus [`RAMP_FACTOR`] for each
+/// one that was just applied. This holds for each caller, and for all together.
+const FIRST_BURST_COMMANDS: f64 = 16.0;
+const RAMP_FACTOR: f64 = 4.0;
+/// A command is exempt from that if its timeout is shorter than this many commits, which the ramp could use up.
+const RAMP_COMMITS: u64 = 8;
+/// An admitted command must meet its deadline even if the work takes this much longer than estimated.
+const SAFETY_FACTOR: f64 = 1.5;
+/// Renewals go first until their recent work reaches this, which is about half of the capacity.
+const MAX_RENEWAL_USAGE: Work = 1_500_000.0;
+/// Callers whose recent work differs by less than this are served in arrival order.
+const USAGE_STEP: Work = 20_000.0;
+
+/// A command that asks to be logged.
+#[derive(Clone, Copy)]
+pub(crate) struct Candidate {
+    pub caller: Caller,
+    /// The time that it had when it reached the leader, and the time that it has left.
+    pub timeout: Option<Micros>,
+    pub time_left: Option<Micros>,
+    /// Whether it must be admitted together with the caller's previous command.
+    pub joins_previous: bool,
+    /// Whether its result comes from another node's state machine.
+    pub is_forwarded: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Admit,
+    /// This caller waits, and others may go on.
+    CallerWaits,
+    AllWait,
+}
+
+/// A caller's place in the order of turns. The least goes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Turn {
+    Renewals,
+    Light,
+    /// The caller's recent work, in steps.
+    Heavy(u64),
+}
+
+struct CallerRoom {
+    cost: Work,
+    usage: Work,
+    ramp_room: f64,
+}
+
+/// The room in the log at one moment. Taking from it records nothing, because a command may still be rejected.
+pub(crate) struct Allowance<'a> {
+    control: &'a AdmissionControl,
+    /// The work that comes before the next command's result.
+    ahead: Work,
+    work_room: Work,
+    /// The number of commands that the majority has room for.
+    majority_room: f64,
+    ramp_room: f64,
+    callers: BTreeMap<Caller, CallerRoom>,
+}
+
+impl AdmissionControl {
+    /// Returns the room in a log that ends at `last_index`.
+    pub fn allowance(&self, last_index: u64) -> Allowance<'_> {
+        Allowance {
+            control: self,
+            ahead: if self.is_leader_slow { 0.0 } else { self.backlog.unapplied_work - self.excused_work },
+            work_room: self.work_room(),
+            majority_room: self.majority_room(last_index),
+            ramp_room: self.ramp_room(Some(&self.backlog.total)),
+            callers: BTreeMap::new(),
+        }
+    }
+
+    /// A whole slice is replicated while the state machine applies the previous one. Smaller steps would each pay the
+    /// fixed cost of a batch.
+    fn work_room(&self) -> Work {
+        let slice = self.slice() as Work;
+        let is_supplied = self.backlog.unapplied_work - self.excused_work >= REFILL_SLICES * slice;
+        if self.is_probing || (is_supplied && !self.is_leader_slow) {
+            0.0
+        } else if self.wants_probe() {
+            Work::MIN_POSITIVE
+        } else {
+            slice - self.backlog.uncommitted_work
+        }
+    }
+
+    fn majority_room(&self, last_index: u64) -> f64 {
+        if !self.is_leader_slow && !self.majority.is_behind(self.now) {
+            return f64::INFINITY;
+        }
+        let period = self.report_period();
+        let by_work = period.saturating_add(self.slice()) as Work / self.majority.pace.cost;
+        let by_ramp = FIRST_BURST_COMMANDS + RAMP_FACTOR * self.majority.applied_count.get(self.now, period);
+        by_work.min(by_ramp) - last_index.saturating_sub(self.majority.pace.index) as f64
+    }
+
+    fn ramp_room(&self, traffic: Option<&Traffic>) -> f64 {
+        if self.skips_ramp || self.is_leader_slow || self.excused_work > 0.0 {
+            return f64::INFINITY;
+        }
+        let Some(traffic) = traffic else { return FIRST_BURST_COMMANDS };
+        let applied = traffic.applied_count.get(self.now, self.ramp_period());
+        FIRST_BURST_COMMANDS + RAMP_FACTOR * applied - traffic.unapplied_count as f64
+    }
+}
+
+impl Allowance<'_> {
+    /// Whether nothing but renewals can be admitted.
+    pub fn is_used_up(&self) -> bool {
+        !self.is_unlimited() && (self.work_room <= 0.0 || self.majority_room <= 0.0)
+    }
+
+    fn is_unlimited(&self) -> bool {
+        self.control.now < self.control.suspended_until
+    }
+
+    pub fn turn(&mut self, caller: Caller) -> Turn {
+        let usage = self.room_of(caller).usage;
+        match (usage / USAGE_STEP) as u64 {
+            _ if caller == Caller::Renewals && usage < MAX_RENEWAL_USAGE => Turn::Renewals,
+            0 => Turn::Light,
+            steps => Turn::Heavy(steps),
+        }
+    }
+
+    /// Decides on one command, and takes its room if it is admitted.
+    pub fn take(&mut self, command: Candidate) -> Decision {
+        let decision = self.decide(command);
+        if decision == Decision::Admit {
+            let room = self.room_of(command.caller);
+            let cost = room.cost;
+            room.usage += cost;
+            room.ramp_room -= 1.0;
+
+            self.ahead += cost;
+            self.work_room -= cost;
+            self.majority_room -= 1.0;
+            self.ramp_room -= 1.0;
+        }
+        decision
+    }
+
+    fn decide(
+        &mut self,
+        Candidate { caller, timeout, time_left, joins_previous, is_forwarded }: Candidate,
+    ) -> Decision {
+        if joins_previous || self.is_unlimited() || (caller == Caller::Renewals && self.turn(caller) == Turn::Renewals)
+        {
+            return Decision::Admit;
+        }
+        let CallerRoom { cost, ramp_room, .. } = *self.room_of(caller);
+        let latency = self.control.backlog.commit_latency.get();
+
+        // Such a command loses nothing by waiting here, where it can still fail as not committed.
+        let needed = latency as Work + SAFETY_FACTOR * (self.ahead + cost);
+        let may_be_late = self.ahead > 0.0 && time_left.is_some_and(|left| needed > left as Work);
+        let catch_up = if is_forwarded || self.control.is_leader_slow { 0.0 } else { self.control.excused_work };
+        let awaits_catch_up = catch_up > 0.0 && time_left.is_some_and(|left| needed + catch_up > left as Work);
+        let ramps = timeout.is_none_or(|timeout| timeout >= latency.saturating_mul(RAMP_COMMITS));
+
+        if self.is_used_up() || may_be_late || (ramps && self.ramp_room <= 0.0) {
+            Decision::AllWait
+        } else if awaits_catch_up || (ramps && ramp_room <= 0.0) {
+            Decision::CallerWaits
+        } else {
+            Decision::Admit
+        }
+    }
+
+    fn room_of(&mut self, caller: Caller) -> &mut CallerRoom {
+        let control = self.control;
+        self.callers.entry(caller).or_insert_with(|| CallerRoom {
+            cost: control.backlog.cost(caller),
+            usage: control.backlog.usage(control.now, caller),
+            ramp_room: control.ramp_room(control.backlog.traffic(caller)),
+        })
+    }
+}

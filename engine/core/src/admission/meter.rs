@@ -1,0 +1,97 @@
+//! Times this node's state machine, from when it gets each batch and when it has applied it.
+
+use std::collections::VecDeque;
+
+use super::estimates::{MeanCost, Work};
+use crate::clock::Micros;
+
+/// A batch has stalled after this long for each of its commands, unless the batch before was about as slow.
+const STALL_PER_COMMAND_US: Micros = 200_000;
+/// The limit of that time for a large batch.
+const MAX_STALL_US: Micros = 1_200_000;
+
+/// Returns for how long a batch counts as load. Further time is put down to one slow command or a pause.
+pub(super) fn stall_limit(count: u64, previous_duration: Micros) -> Micros {
+    let by_count = count.saturating_mul(STALL_PER_COMMAND_US).min(MAX_STALL_US);
+    by_count.max(previous_duration.saturating_mul(2))
+}
+
+struct Batch {
+    last_index: u64,
+    count: u64,
+    queued_at: Micros,
+}
+
+/// The batches that have been applied since the last observation.
+pub(super) struct Sample {
+    pub count: u64,
+    /// The time that they took, without pauses and stalls.
+    pub duration: Micros,
+    /// The time since the first of them was queued.
+    pub latency: Micros,
+}
+
+#[derive(Default)]
+pub(crate) struct MachineMeter {
+    batches: VecDeque<Batch>,
+    /// For how long the first batch has run, without pauses for snapshots.
+    running_for: Micros,
+    previous_duration: Micros,
+    observed_at: Micros,
+    finished_at: Micros,
+    was_paused: bool,
+    cost: MeanCost,
+}
+
+impl MachineMeter {
+    /// Records that the state machine has been given `count` commands.
+    pub fn queued(&mut self, now: Micros, last_index: u64, count: u64) {
+        if count > 0 {
+            self.batches.push_back(Batch { last_index, count, queued_at: now });
+        }
+    }
+
+    /// Advances the clock, and returns how much of the elapsed time counts as load.
+    pub(super) fn advance(&mut self, now: Micros, is_paused: bool) -> Micros {
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.observed_at, now));
+        let was_paused = std::mem::replace(&mut self.was_paused, is_paused);
+        let Some(batch) = self.batches.front().filter(|_| !was_paused) else { return 0 };
+
+        let until_stall = stall_limit(batch.count, self.previous_duration).saturating_sub(self.running_for);
+        self.running_for = self.running_for.saturating_add(elapsed);
+        elapsed.min(until_stall)
+    }
+
+    /// Removes the batches up to `applied_index`.
+    pub(super) fn take_applied(&mut self, now: Micros, applied_index: u64) -> Option<Sample> {
+        let first = self.batches.front().filter(|batch| batch.last_index <= applied_index)?;
+        let latency = now.saturating_sub(first.queued_at);
+        let finished = self.batches.partition_point(|batch| batch.last_index <= applied_index);
+        let count = self.batches.drain(..finished).map(|batch| batch.count).sum();
+
+        let duration = self.running_for.min(stall_limit(count, self.previous_duration));
+        self.previous_duration = std::mem::take(&mut self.running_for);
+        self.finished_at = now;
+        self.cost.add(now, duration as Work, count);
+        Some(Sample { count, duration, latency })
+    }
+
+    /// Returns the last index of the current batch, if that has run for longer than `limit`.
+    pub(super) fn overdue_index(&self, limit: Micros) -> Option<u64> {
+        self.batches.front().filter(|_| self.running_for > limit).map(|batch| batch.last_index)
+    }
+
+    /// When the state machine last finished a batch.
+    pub(super) fn finished_at(&self) -> Micros {
+        self.finished_at
+    }
+
+    pub(super) fn cost(&self) -> Option<Work> {
+        self.cost.get()
+    }
+
+    /// The mean cost of a command for this node's report, or 0 if it is unknown or the state machine is paused.
+    pub fn command_ns(&self) -> u64 {
+        self.cost().filter(|_| !self.was_paused).map_or(0, |cost| (cost * 1000.0) as u64)
+    }
+}

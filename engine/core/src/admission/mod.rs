@@ -1,0 +1,256 @@
+//! Admission (S39): the leader logs only the commands that a majority can apply within a fraction of a second.
+//!
+//! This module measures and decides. The other commands wait in the queue of `prepare`.
+//!
+//! ```text
+//!  meter ─── how long batches take ──► backlog ─── estimated work ──┬─► allowance: admit, or wait
+//!  majority ─── the other voters' progress ─────────────────────────┘
+//! ```
+//!
+//! Safety does not depend on an estimate. One that is too high makes batches smaller, until they have corrected it.
+//! One that is too low lets in more work, up to the limit of the ramp.
+
+mod allowance;
+mod backlog;
+mod estimates;
+mod fixed_cost;
+mod majority;
+mod meter;
+
+use crate::clock::{micros, Micros};
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::peers::table::PeerTable;
+pub(crate) use allowance::{Allowance, Candidate, Decision, Turn};
+use backlog::Backlog;
+pub(crate) use backlog::Caller;
+use estimates::Work;
+use fixed_cost::FixedCost;
+use majority::{Majority, Pace};
+use meter::{stall_limit, MachineMeter, Sample};
+
+/// The work that is admitted at a time, beyond what the fixed delays of a batch require.
+const SLICE_US: Micros = 100_000;
+/// The most commit latency that a slice makes up for. A longer one may itself be the result of overload.
+const MAX_COVERED_LATENCY_US: Micros = 1_000_000;
+/// The time that a command should have left after a long wait, since the costs of those before it vary.
+const MIN_RESERVE: Work = 750_000.0;
+/// For how long all commands are admitted after one that could not wait.
+const SUSPENSION_US: Micros = 2_000_000;
+/// Commands are timed alone only if they seem to cost this much, and if their recent work adds up to that much.
+const MIN_PROBED_COST: Work = 2000.0;
+const MIN_PROBED_USAGE: Work = 500_000.0;
+/// The least share of its capacity with which a leader catches up after a pause.
+const CATCH_UP_SHARE: f64 = 0.125;
+/// For how long a node reports overload after it has rejected a call.
+const OVERLOAD_STATUS_US: Micros = 5_000_000;
+
+/// The start of a command's wait on the leader.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival {
+    at: Micros,
+    load_time: Micros,
+    pub timeout: Option<Micros>,
+}
+
+impl Arrival {
+    /// When the caller gives up.
+    pub fn deadline(&self) -> Option<Micros> {
+        self.timeout.map(|timeout| self.at.saturating_add(timeout))
+    }
+}
+
+/// What a node reports about overload.
+#[derive(Default)]
+pub(crate) struct OverloadStatus {
+    until: Micros,
+    /// The calls on this node that have failed for it.
+    pub timeouts: u64,
+}
+
+impl OverloadStatus {
+    pub fn note_rejection(&mut self, now: Micros) {
+        self.until = now.saturating_add(OVERLOAD_STATUS_US);
+    }
+
+    pub fn is_overloaded(&self, now: Micros) -> bool {
+        now < self.until
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct AdmissionControl {
+    pub meter: MachineMeter,
+    pub status: OverloadStatus,
+    backlog: Backlog,
+    majority: Majority,
+    /// The time of the last observation.
+    now: Micros,
+    tick_interval: Micros,
+    fixed_cost: FixedCost,
+    /// Whether a command that was admitted alone has yet to be committed. Others would join its batch.
+    is_probing: bool,
+    /// A clock that runs while the state machines work through commands. Pauses, stalls and transactions stop it.
+    load_time: Micros,
+    /// Whether the majority is getting ahead of this leader, and so sets the pace alone.
+    is_leader_slow: bool,
+    /// The part of the backlog that is left from such a time.
+    excused_work: Work,
+    /// The time that the prepare step has spent on the unapplied commands, and on its last round.
+    prepare_time: Micros,
+    last_round_time: Micros,
+    /// Whether the last round belonged to a transaction (S36, transactions).
+    follows_transaction: bool,
+    suspended_until: Micros,
+    /// Set when this node begins to stop, which leaves no time for the ramp.
+    pub skips_ramp: bool,
+}
+
+impl AdmissionControl {
+    /// Forgets what belongs to one term of leadership.
+    pub fn for_next_term(self) -> Self {
+        let AdmissionControl { meter, status, now, .. } = self;
+        AdmissionControl { meter, status, now, ..AdmissionControl::default() }
+    }
+
+    /// Catches up with the clock, the log and this node's state machine.
+    pub fn observe(&mut self, local: &Local, commit_index: u64, applied_index: u64) {
+        let now = local.now;
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.now, now));
+        let own_load = self.meter.advance(now, local.config.machine_paused);
+        if !self.follows_transaction {
+            let load = if self.is_majority_loaded() { elapsed } else { own_load };
+            self.load_time = self.load_time.saturating_add(load);
+        }
+
+        self.backlog.committed(now, commit_index);
+        self.is_probing &= self.backlog.has_uncommitted();
+        let measured = self.take_sample(applied_index).map(|sample| self.fixed_cost.work_of(&sample));
+        let applied_work = self.backlog.applied(now, self.ramp_period(), applied_index, measured);
+
+        let majority_index = self.majority.pace.index;
+        let has_stalled =
+            self.meter.overdue_index(self.slice().saturating_mul(2)).is_some_and(|at| at <= majority_index);
+        let is_slow = has_stalled || local.config.machine_paused || self.majority.is_much_faster(now);
+        self.is_leader_slow = is_slow && majority_index > applied_index;
+
+        let excess = self.backlog.unapplied_work - 2.0 * self.slice() as Work;
+        let excused = if self.is_leader_slow { excess } else { self.excused_work - applied_work * CATCH_UP_SHARE };
+        self.excused_work = excused.min(self.backlog.unapplied_work).max(0.0);
+    }
+
+    /// Catches up with the members' reports, on a leader.
+    pub fn observe_members(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, applied_index: u64) {
+        let own = Pace { index: applied_index, cost: self.meter.cost().unwrap_or(1.0) };
+        let pace = Pace::of_majority(local, consensus, peers, own);
+        self.tick_interval = micros(local.config.tick_interval);
+        self.majority.update(local.now, self.report_period(), pace, own);
+    }
+
+    /// Returns the batches that the state machine has just finished, including their time in the prepare step.
+    fn take_sample(&mut self, applied_index: u64) -> Option<Sample> {
+        let mut sample = self.meter.take_applied(self.now, applied_index)?;
+        let prepare_time = std::mem::take(&mut self.prepare_time);
+        sample.duration = sample.duration.saturating_add(prepare_time);
+        sample.latency = sample.latency.saturating_add(prepare_time);
+        Some(sample)
+    }
+
+    fn is_majority_loaded(&self) -> bool {
+        self.majority.is_behind(self.now) && self.majority.applied_count.get(self.now, self.report_period()) > 0.0
+    }
+
+    /// Records the commands of one append, with their indexes.
+    pub fn logged(&mut self, now: Micros, commands: impl Iterator<Item = (u64, Caller)>) {
+        let is_probe = self.wants_probe();
+        self.backlog.logged(now, commands);
+        if is_probe && self.backlog.has_uncommitted() {
+            self.fixed_cost.probe_sent(now, self.backlog.commit_latency.get());
+            self.is_probing = true;
+        }
+    }
+
+    /// Whether to admit the next command alone. Batches that all have the same size would not reveal a fixed cost.
+    fn wants_probe(&self) -> bool {
+        let is_costly = self.backlog.total.cost.get().is_some_and(|cost| cost >= MIN_PROBED_COST);
+        let is_loaded = self.backlog.total.usage(self.now) >= MIN_PROBED_USAGE;
+        is_costly && is_loaded && !self.backlog.has_uncommitted() && self.fixed_cost.is_probe_due(self.now)
+    }
+
+    /// Admits all commands for a while. Otherwise a member whose commands cannot wait would take all the room.
+    pub fn suspend(&mut self) {
+        self.suspended_until = self.now.saturating_add(SUSPENSION_US);
+    }
+
+    /// Records a round outside a transaction. `answered` has the caller of each command that needed no entry.
+    pub fn round_ended(&mut self, began_at: Micros, accepted: u64, answered: &[Caller]) {
+        let count = accepted.saturating_add(answered.len() as u64);
+        if count == 0 {
+            return;
+        }
+        let elapsed = self.now.saturating_sub(began_at.max(self.meter.finished_at()));
+        let duration = elapsed.min(stall_limit(count, self.last_round_time));
+        self.last_round_time = elapsed;
+
+        let cost = duration as Work / count as Work;
+        for caller in answered {
+            self.backlog.answered(self.now, self.ramp_period(), *caller, cost);
+        }
+        self.prepare_time = self.prepare_time.saturating_add((cost * accepted as Work) as Micros);
+        self.load_time = self.load_time.saturating_add(duration);
+        self.follows_transaction = false;
+    }
+
+    /// Records a round of a transaction. A wait for its lock is no overload, and ends in arrival order.
+    pub fn transaction_ran(&mut self) {
+        self.backlog.forget_usage();
+        self.follows_transaction = true;
+    }
+
+    pub fn is_leader_slow(&self) -> bool {
+        self.is_leader_slow
+    }
+
+    pub fn arrival(&self, now: Micros, timeout: Option<Micros>) -> Arrival {
+        Arrival { at: now, load_time: self.load_time, timeout }
+    }
+
+    /// Whether other commands account for a good part of this command's wait.
+    pub fn has_waited_for_load(&self, arrival: Arrival) -> bool {
+        self.load_time.saturating_sub(arrival.load_time) > self.now.saturating_sub(arrival.at) / 3
+    }
+
+    /// Whether `count` commands have waited for so long that they would probably not finish by `end`. Without this, a
+    /// queue that is never empty would start each command just before its deadline.
+    pub fn is_too_late(&self, caller: Caller, count: usize, arrival: Arrival, end: Micros) -> bool {
+        let Some(timeout) = arrival.timeout else { return false };
+        let work = (self.backlog.cost(caller) * count as Work).max(self.fixed_cost.single_duration() as Work);
+        let duration = work + self.backlog.commit_latency.get() as Work;
+
+        // The reserve leaves room for a whole batch. It spares a burst that needs three quarters of its caller's
+        // timeout, of which a client keeps up to a tenth for itself.
+        let spare = end.saturating_sub(arrival.at) as Work - timeout as Work * 0.75 / 0.9;
+        let reserve = spare.min(MIN_RESERVE.max(2.0 * duration)).max(0.0);
+
+        let left = end.saturating_sub(self.now);
+        let has_waited = self.now.saturating_sub(arrival.at) > left && self.has_waited_for_load(arrival);
+        has_waited && 1.25 * duration + reserve > left as Work
+    }
+
+    /// The work that is admitted at a time. It exceeds the fixed delays of a batch, or batches could never grow.
+    fn slice(&self) -> Micros {
+        let latency = self.backlog.commit_latency.get().min(MAX_COVERED_LATENCY_US);
+        SLICE_US.saturating_add(latency).saturating_add(self.fixed_cost.single_duration())
+    }
+
+    /// For how long an applied command counts towards the ramp.
+    fn ramp_period(&self) -> Micros {
+        let delays = self.backlog.commit_latency.get().saturating_add(self.fixed_cost.single_duration());
+        self.slice().saturating_add(delays)
+    }
+
+    /// The time within which a voter that keeps up applies an entry and reports it.
+    fn report_period(&self) -> Micros {
+        self.slice().saturating_add(self.tick_interval.saturating_mul(2))
+    }
+}

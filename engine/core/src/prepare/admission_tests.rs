@@ -1,0 +1,151 @@
+//! Tests of what waits for admission: copies, groups, renewals and pauses (S39, admission).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::clock::Micros;
+use crate::test_cores::lone_leader;
+use crate::types::error::{Committed, Result};
+use crate::types::machine::{MachineAnswer, MachineRequest};
+use crate::types::request::{Attempt, InSession, Reply, Request, Token};
+use crate::{Core, PREPARE_FORMAT};
+
+const COST_US: Micros = 40_000;
+const SECOND: Micros = 1_000_000;
+
+/// A lone leader whose state machine needs [`COST_US`] for each command.
+struct Leader {
+    core: Core,
+    /// The unfinished batches, each with the time when it ends.
+    batches: VecDeque<(u64, Micros)>,
+    results: BTreeMap<Token, Result<Reply>>,
+    session: u64,
+}
+
+impl Leader {
+    fn new(format: u32) -> Self {
+        let mut core = lone_leader();
+        (core.local.config.format, core.local.config.activate_format) = (format, true);
+        core.submit(1, Request::OpenSession, None);
+
+        let mut leader = Leader { core, batches: VecDeque::new(), results: BTreeMap::new(), session: 0 };
+        leader.run_for(SECOND);
+        let Some(Ok(Reply::Session(session))) = leader.results.remove(&1) else { panic!("no session") };
+        Leader { session, ..leader }
+    }
+
+    fn run_for(&mut self, duration: Micros) {
+        let start = self.core.local.now;
+        for now in (start..start + duration).step_by(2000) {
+            self.core.begin_turn(now, 1);
+            while let Some(&(id, _)) = self.batches.front().filter(|(_, end)| *end <= now) {
+                self.batches.pop_front();
+                self.core.machine_answer(MachineAnswer::Applied { id, outcomes: Vec::new() });
+            }
+            self.core.expire();
+
+            let actions = self.core.poll();
+            actions.writes.iter().for_each(|write| self.core.written(write.number));
+            self.results.extend(actions.completions.into_iter().map(|it| (it.token, it.result)));
+            for request in actions.machine {
+                let MachineRequest::Apply(batch) = request else { continue };
+                let begin = self.batches.back().map_or(now, |(_, end)| *end);
+                self.batches.push_back((batch.id, begin + batch.entries.len() as u64 * COST_US));
+            }
+        }
+    }
+
+    fn send(&mut self, token: Token, sequence: u64, data: &'static str, attempt: Attempt) {
+        let place = InSession { session: self.session, sequence, first_open: 1, attempt };
+        self.core.submit(token, Request::ProposeInSession(place, data.into()), None);
+    }
+
+    fn index(&self, token: Token) -> Option<u64> {
+        match self.results.get(&token)? {
+            Ok(Reply::Applied { index, .. }) => Some(*index),
+            _ => None,
+        }
+    }
+}
+
+#[test]
+fn s39_copies_of_a_waiting_or_logged_command_share_one_entry() {
+    let mut leader = Leader::new(1);
+    let before = leader.core.positions().last;
+    for copy in 0..4 {
+        for sequence in 1..=50 {
+            leader.send(copy * 100 + sequence, sequence, "x", Attempt { retry: copy > 0, caller_timeout_ms: 0 });
+        }
+        leader.run_for(2000 + copy * SECOND / 3);
+    }
+    leader.run_for(SECOND);
+
+    assert_eq!((leader.core.positions().last - before, leader.results.len()), (50, 200));
+    assert!(leader.results.keys().all(|token| leader.index(*token) == Some(before + token % 100)));
+}
+
+#[test]
+fn s39_only_an_entry_makes_the_rejection_of_a_retry_final() {
+    for (format, outcome) in [(1, Committed::Unknown), (PREPARE_FORMAT, Committed::No)] {
+        let mut leader = Leader::new(format);
+        for sequence in 1..=100 {
+            leader.send(sequence, sequence, "x", Attempt { retry: true, caller_timeout_ms: 2000 });
+        }
+        leader.run_for(2 * SECOND);
+        let error = leader.results[&100].clone().unwrap_err();
+        assert!(error.is_overload_timeout(), "{error}");
+        assert_eq!(error.committed_after(Committed::Unknown), outcome);
+
+        // The first attempt arrives after all.
+        leader.send(101, 100, "x", Attempt::default());
+        leader.run_for(SECOND);
+        assert_eq!(leader.index(101).is_some(), outcome == Committed::Unknown);
+    }
+}
+
+#[test]
+fn s39_a_group_is_admitted_or_rejected_whole() {
+    let mut leader = Leader::new(1);
+    let tokens = |group: u64| group * 7..group * 7 + 7;
+    for group in 1..=20 {
+        leader.core.propose(tokens(group).map(|token| (token, "x".into())).collect(), Some(2 * SECOND));
+    }
+    leader.run_for(2 * SECOND);
+
+    let mut counts: Vec<_> = (1..=20).map(|group| tokens(group).filter_map(|it| leader.index(it)).count()).collect();
+    counts.dedup();
+    assert_eq!((counts, leader.results.len()), (vec![7, 0], 140));
+}
+
+#[test]
+fn s39_a_renewal_passes_the_commands_of_its_own_session() {
+    let mut leader = Leader::new(1);
+    leader.core.local.config.set("renewal_prefixes", "00,7265").unwrap();
+    (1..=200).for_each(|sequence| leader.send(sequence, sequence, "x", Attempt::default()));
+    leader.run_for(SECOND);
+
+    leader.send(201, 201, "renew", Attempt::default());
+    leader.run_for(SECOND);
+    assert!(leader.index(201).is_some() && leader.index(100).is_none());
+}
+
+#[test]
+fn s39_a_pause_for_a_snapshot_is_no_overload() {
+    let mut leader = Leader::new(1);
+    leader.core.local.config.machine_paused = true;
+    leader.core.propose_each((1..=100).map(|token| (token, "x".into())).collect(), Some(SECOND / 2));
+    leader.run_for(SECOND);
+
+    assert_eq!(leader.results[&100].as_ref().unwrap_err().committed, Committed::No);
+    assert!(!leader.core.status().overloaded);
+}
+
+#[test]
+fn s39_a_graceful_stop_gives_each_waiting_command_a_definite_outcome() {
+    let mut leader = Leader::new(1);
+    leader.core.propose_each((1..=200).map(|token| (token, "x".into())).collect(), None);
+    leader.core.prepare_stop(201, None);
+    leader.run_for(10 * SECOND);
+
+    assert!(leader.index(50).is_some() && leader.results.len() == 201);
+    assert!(leader.results.values().filter_map(|it| it.as_ref().err()).all(|it| it.committed == Committed::No));
+}

@@ -1,0 +1,171 @@
+//! Chooses the held commands that go next (S39, admission), and logs them without a round if none needs a verdict.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use super::held::{Held, HeldCommands, Ticket};
+use super::round::Judged;
+use super::{has_prepare_format, PrepareStep};
+use crate::admission::{AdmissionControl, Allowance, Caller, Candidate, Decision, Turn};
+use crate::apply::pipeline::ApplyPipeline;
+use crate::clock::Micros;
+use crate::disk::admission::Admission;
+use crate::local::Local;
+use crate::requests::Requests;
+use crate::types::error::{Error, ErrorCode};
+use crate::types::prepare::PrepareMode;
+
+/// One pass over the queue. It takes out each command that it has decided on.
+struct Selection<'a> {
+    control: &'a AdmissionControl,
+    allowance: Allowance<'a>,
+    now: Micros,
+    /// Whether commands run in the prepare step, and so must finish by its deadline.
+    runs_in_step: bool,
+    admitted: Vec<Ticket>,
+    too_late: Vec<Ticket>,
+    abandoned: Vec<Ticket>,
+}
+
+impl Selection<'_> {
+    /// Serves the callers with the least recent work first. `is_wanted` removes a command if it returns false.
+    fn run(&mut self, held: &mut HeldCommands, is_wanted: impl Fn(&mut HeldCommands, Ticket) -> bool) {
+        let mut turns: BinaryHeap<_> =
+            held.heads().map(|(caller, ticket)| Reverse((self.allowance.turn(caller), ticket, caller))).collect();
+
+        while let Some(Reverse((turn, ticket, caller))) = turns.pop() {
+            if is_wanted(held, ticket) {
+                match self.decide(held, caller, ticket) {
+                    Some(Decision::AllWait) => return,
+                    Some(Decision::CallerWaits) => continue,
+                    Some(Decision::Admit) | None => {}
+                }
+            }
+            // A heavy caller keeps its turn for this pass. Batches with few callers show what each one's commands cost.
+            let turn = if matches!(turn, Turn::Heavy(_)) { Turn::Heavy(0) } else { self.allowance.turn(caller) };
+            turns.extend(held.head_of(caller).map(|ticket| Reverse((turn, ticket, caller))));
+        }
+    }
+
+    /// Decides on a caller's first command, and on those that must stay with it. Returns `None` if they have failed.
+    fn decide(&mut self, held: &mut HeldCommands, caller: Caller, first: Ticket) -> Option<Decision> {
+        let Some(command) = held.get(first) else { return Some(Decision::CallerWaits) };
+        let arrival = command.arrival;
+        // The start of its group may have come in an earlier forward.
+        let joins_previous = command.source.joins_previous;
+        let is_forwarded = command.waiters.last().is_some_and(|waiter| waiter.forward.is_some());
+        let end = if self.runs_in_step { command.deadline } else { arrival.deadline() };
+
+        if !self.runs_in_step && held.is_abandoned(command) {
+            self.abandoned.extend(held.take_group(caller));
+            return None;
+        }
+        if end.is_some_and(|end| self.control.is_too_late(caller, held.group(caller).count(), arrival, end)) {
+            self.too_late.extend(held.take_group(caller));
+            return None;
+        }
+
+        let time_left = end.map(|end| end.saturating_sub(self.now));
+        let candidate = Candidate { caller, timeout: arrival.timeout, time_left, joins_previous, is_forwarded };
+        let decision = self.allowance.take(candidate);
+        if decision == Decision::Admit {
+            let group = held.take_group(caller);
+            for _ in 1..group.len() {
+                self.allowance.take(Candidate { joins_previous: true, ..candidate });
+            }
+            self.admitted.extend(group);
+        }
+        Some(decision)
+    }
+}
+
+impl PrepareStep {
+    /// Whether these commands, which have just arrived, can all be appended without entering the queue.
+    pub(crate) fn admits_all(&self, last_index: u64, mut commands: impl Iterator<Item = Candidate>) -> bool {
+        let mut allowance = self.admission.allowance(last_index);
+        self.held.len() == 0
+            && self.extra.is_empty()
+            && commands.all(|command| allowance.take(command) == Decision::Admit)
+    }
+
+    /// Whether the state machine must see every command, because it alone knows which ones can end a wait.
+    pub(super) fn offers_all(&self) -> bool {
+        self.in_transaction || self.interrupted || self.spanning.is_some() || self.held.waiting() > 0
+    }
+
+    /// Whether nothing can leave the queue until more of the log is committed or applied.
+    pub(crate) fn awaits_room(&self, last_index: u64) -> bool {
+        let has_other_work = !self.extra.is_empty() || !self.answers.is_empty() || self.offers_all();
+        !has_other_work
+            && self.held.head_of(Caller::Renewals).is_none()
+            && self.admission.allowance(last_index).is_used_up()
+    }
+
+    /// Takes the commands that may go next out of the queue, and fails those whose turn has come too late.
+    pub(super) fn take_turns(
+        &mut self,
+        local: &Local,
+        last_index: u64,
+        is_wanted: impl Fn(&mut HeldCommands, Ticket) -> bool,
+    ) -> Vec<Ticket> {
+        let mut selection = Selection {
+            control: &self.admission,
+            allowance: self.admission.allowance(last_index),
+            now: local.now,
+            runs_in_step: local.config.prepare == PrepareMode::Always && has_prepare_format(local),
+            admitted: Vec::new(),
+            too_late: Vec::new(),
+            abandoned: Vec::new(),
+        };
+        selection.run(&mut self.held, is_wanted);
+
+        let Selection { admitted, too_late, abandoned, .. } = selection;
+        for command in self.held.remove_all(too_late) {
+            self.reject_for_overload(local, command);
+        }
+        for command in self.held.remove_all(abandoned) {
+            let text = "the caller gave up the command while it waited on the leader";
+            self.time_out(local, command, Error::not_done(ErrorCode::Timeout, text).lasting());
+        }
+        admitted
+    }
+
+    /// Returns the proposals to log now, while no command needs a verdict.
+    pub(crate) fn admit(
+        &mut self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        requests: &Requests,
+        last_index: u64,
+        time_us: u64,
+    ) -> Judged {
+        // A client may be between two attempts, and its command must not lose its place.
+        let term = self.term;
+        let tickets = self.take_turns(local, last_index, |held, ticket| {
+            held.get(ticket).is_some_and(Held::is_in_client_session) || held.is_awaited(ticket, requests, term)
+        });
+
+        let mut disk = Admission::near_limit(local, pipeline, self.held.len(), self.held.bytes());
+        let mut logged = Vec::with_capacity(tickets.len());
+        let mut index = last_index;
+        for mut command in self.held.remove_all(tickets) {
+            let fits = disk.as_mut().map_or(Ok(()), |disk| disk.check(command.kind, &command.data, command.is_retry()));
+            if let Err(error) = fits {
+                self.fail_held(&command, &error);
+                continue;
+            }
+            index = index.saturating_add(1);
+            self.keep_earlier_copies(&mut command, index);
+            logged.push(command);
+        }
+        logged.append(&mut self.extra);
+        Judged::without_verdicts(logged, time_us)
+    }
+
+    pub(super) fn reject_for_overload(&mut self, local: &Local, command: Held) {
+        let reason = "the command waited behind other writes until shortly before its deadline, and was not logged; \
+                      send less, or retry with backoff";
+        self.admission.status.note_rejection(local.now);
+        self.time_out(local, command, Error::overload_timeout(reason));
+    }
+}

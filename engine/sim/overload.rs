@@ -1,0 +1,230 @@
+//! Scenarios in which callers send more than the state machines can apply (S39, admission).
+
+use std::time::Duration;
+
+use raftify_core::types::prepare::PrepareMode;
+use raftify_core::types::request::{Reply, Token};
+use raftify_core::{Committed, ErrorCode, PREPARE_FORMAT};
+
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
+
+const COST: u64 = 40 * MILLI;
+const DEADLINE: u64 = 5 * SECOND;
+const STEP: u64 = 2 * MILLI;
+
+/// A cluster with the default tick, by which the members' reports are delayed.
+fn profile() -> Profile {
+    let mut profile = Profile { tick: 100 * MILLI, padding: 0, ..Profile::quiet(3) };
+    profile.config.tick_interval = Duration::from_millis(100);
+    profile
+}
+
+/// Returns a cluster that has only seen cheap commands, and its nodes with the leader first.
+fn cluster(profile: Profile) -> (World, [u64; 3]) {
+    let mut world = World::scripted(1, profile);
+    let leader = world.settle();
+    world.done(leader, 3);
+    world.run_for(SECOND);
+    let others = world.others(leader);
+    (world, [leader, others[0], others[1]])
+}
+
+fn propose(world: &mut World, node: u64, cost: u64, timeout: Option<u64>) -> Token {
+    let (token, command) = world.propose_in_own_session(node, timeout).unwrap();
+    world.clients.costs.insert(command, cost);
+    token
+}
+
+/// A caller that sends at a fixed rate, whatever becomes of its commands. It uses `costs` in turn.
+struct Load {
+    node: u64,
+    per_second: u64,
+    costs: Vec<u64>,
+}
+
+fn load(node: u64, per_second: u64, cost: u64) -> Load {
+    Load { node, per_second, costs: vec![cost] }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Outcomes {
+    /// The cost of the commands that have succeeded.
+    work: u64,
+    overloaded: u64,
+    other_failures: u64,
+    slowest: u64,
+}
+
+impl Outcomes {
+    fn failures(&self) -> u64 {
+        self.overloaded + self.other_failures
+    }
+}
+
+/// Runs the loads for `seconds`, and returns the outcomes from second `counted_from` on.
+fn offer<const N: usize>(world: &mut World, loads: [Load; N], seconds: u64, counted_from: u64) -> [Outcomes; N] {
+    let mut outcomes = [Outcomes::default(); N];
+    let mut open = std::collections::BTreeMap::new();
+    for time in (0..seconds * SECOND).step_by(STEP as usize) {
+        for (caller, load) in loads.iter().enumerate() {
+            for number in time * load.per_second / SECOND..(time + STEP) * load.per_second / SECOND {
+                let cost = load.costs[number as usize % load.costs.len()];
+                open.insert(propose(world, load.node, cost, Some(DEADLINE)), (caller, cost, time));
+            }
+        }
+        world.run_for(STEP);
+
+        for (token, result) in std::mem::take(&mut world.clients.results) {
+            let Some((caller, cost, sent)) = open.remove(&token).filter(|_| time >= counted_from * SECOND) else {
+                continue;
+            };
+            let outcomes = &mut outcomes[caller];
+            outcomes.slowest = outcomes.slowest.max(time - sent);
+            match result {
+                Err(error) if error.is_overload_timeout() => outcomes.overloaded += 1,
+                Err(error) if error.code != ErrorCode::ApplyFailed => outcomes.other_failures += 1,
+                _ => outcomes.work += cost,
+            }
+        }
+    }
+    outcomes
+}
+
+fn assert_useful(outcomes: &[Outcomes], capacity: u64) {
+    let sum = |field: fn(&Outcomes) -> u64| outcomes.iter().map(field).sum::<u64>();
+    assert!(sum(|it| it.work) >= capacity * 8 / 10, "{outcomes:?}");
+    assert!(sum(|it| it.other_failures) * 100 < sum(|it| it.overloaded), "{outcomes:?}");
+}
+
+fn is_overloaded(world: &World, id: u64) -> bool {
+    world.hosts[&id].life.as_ref().unwrap().core.status().overloaded
+}
+
+fn slow_down(world: &mut World, id: u64, factor: u64) {
+    world.hosts.get_mut(&id).unwrap().cost_factor = factor;
+}
+
+#[test]
+fn s39_an_overloaded_cluster_uses_its_capacity_and_recovers() {
+    let mixed = [vec![100; 9], vec![COST]].concat();
+    for (costs, per_second) in [(vec![COST], 17), (vec![COST], 42), (vec![2 * MILLI], 400), (mixed, 200)] {
+        let (mut world, nodes) = cluster(profile());
+        let loads = |per_second| nodes.map(|node| Load { node, per_second, costs: costs.clone() });
+        assert_useful(&offer(&mut world, loads(per_second), 14, 8), 6 * SECOND);
+        assert!(is_overloaded(&world, nodes[0]));
+
+        let draining = offer(&mut world, loads(per_second / 10), 10, DEADLINE / SECOND);
+        assert!(draining.iter().all(|it| it.failures() == 0), "{draining:?}");
+        let after = offer(&mut world, loads(per_second / 10), 2, 0);
+        assert!(after.iter().all(|it| it.failures() == 0 && it.slowest < SECOND), "{after:?}");
+        assert!(!is_overloaded(&world, nodes[0]));
+        finish(&mut world);
+    }
+}
+
+#[test]
+fn s39_commands_that_take_longer_than_the_margin_are_started_in_time() {
+    let (mut world, nodes) = cluster(profile());
+    assert_useful(&offer(&mut world, nodes.map(|node| load(node, 1, 700 * MILLI)), 40, 20), 20 * SECOND);
+}
+
+#[test]
+fn s39_holds_with_slow_commits_and_in_the_rounds_of_the_prepare_step() {
+    let mut judging = Profile { formats: PREPARE_FORMAT, ..profile() };
+    (judging.config.prepare, judging.config.format) = (PrepareMode::Quota, PREPARE_FORMAT);
+    judging.config.prepare_command_size = Some(1);
+
+    for profile in [Profile { delay: (30 * MILLI, 35 * MILLI), ..profile() }, judging] {
+        let (mut world, nodes) = cluster(profile);
+        assert_useful(&offer(&mut world, nodes.map(|node| load(node, 30, COST)), 14, 8), 6 * SECOND);
+    }
+}
+
+#[test]
+fn s39_a_heavy_caller_delays_mainly_itself() {
+    let (mut world, [leader, second, third]) = cluster(profile());
+    let loads = [load(leader, 125, COST), load(second, 2, COST), load(third, 200, 50)];
+    let [heavy, rare, cheap] = offer(&mut world, loads, 12, 3);
+    assert!(heavy.overloaded > 0, "{heavy:?}");
+    assert!([rare, cheap].iter().all(|it| it.failures() == 0 && it.slowest < SECOND), "{rare:?} {cheap:?}");
+}
+
+#[test]
+fn s39_a_lone_burst_succeeds_in_order() {
+    let with_deadline = [(18, COST, 1), (37, COST, 2), (93, COST, 5), (1500, MILLI, 2), (3, SECOND, 4)];
+    let bursts = with_deadline.map(|(count, cost, seconds)| (count, cost, Some(seconds * SECOND)));
+    for (count, cost, timeout) in bursts.into_iter().chain([(400, COST, None)]) {
+        let (mut world, [leader, follower, _]) = cluster(profile());
+        for node in [leader, follower] {
+            let tokens: Vec<_> = (0..count).map(|_| propose(&mut world, node, cost, timeout)).collect();
+            let indexes = tokens.into_iter().map(|token| match world.outcome(token) {
+                Ok(Reply::Applied { index, .. }) => index,
+                Err(error) if error.code == ErrorCode::ApplyFailed => error.index.unwrap(),
+                other => panic!("{count} commands on node {node}: {other:?}"),
+            });
+            assert!(indexes.is_sorted());
+        }
+        assert!(!is_overloaded(&world, leader));
+    }
+}
+
+#[test]
+fn s39_one_slow_command_is_no_overload() {
+    for (seconds, may_time_out) in [(3, false), (7, true)] {
+        let (mut world, [leader, follower, _]) = cluster(profile());
+        propose(&mut world, follower, seconds * SECOND, None);
+        world.run_for(20 * MILLI);
+        let [outcomes] = offer(&mut world, [load(follower, 200, 100)], 9, 0);
+        assert_eq!((outcomes.overloaded, outcomes.other_failures > 0), (0, may_time_out), "{outcomes:?}");
+        assert!(!is_overloaded(&world, leader));
+    }
+}
+
+#[test]
+fn s39_a_fixed_cost_per_batch_is_no_overload() {
+    let (mut world, nodes) = cluster(Profile { machine: (300 * MILLI, 301 * MILLI), ..profile() });
+    let outcomes = offer(&mut world, nodes.map(|node| load(node, 50, 100)), 20, 0);
+    assert!(outcomes.iter().all(|it| it.failures() == 0), "{outcomes:?}");
+}
+
+#[test]
+fn s39_one_slow_member_does_not_set_the_pace() {
+    for (slow, is_third_cut_off) in [(1, false), (1, true), (0, false), (0, true)] {
+        let (mut world, nodes) = cluster(profile());
+        slow_down(&mut world, nodes[slow], 100);
+        if is_third_cut_off {
+            world.cut_off(nodes[2]);
+        }
+        let [outcomes] = offer(&mut world, [load(nodes[1 - slow], 300, MILLI)], 15, 5);
+        assert!(outcomes.failures() == 0 && outcomes.slowest < SECOND, "{slow}: {outcomes:?}");
+        assert!(is_third_cut_off || world.leader() != Some(nodes[slow]));
+    }
+}
+
+#[test]
+fn s39_a_slow_majority_sets_the_pace() {
+    let (mut world, [leader, second, third]) = cluster(profile());
+    slow_down(&mut world, second, 10);
+    slow_down(&mut world, third, 10);
+    let [outcomes] = offer(&mut world, [load(leader, 100, COST / 10)], 14, 8);
+    assert_useful(&[outcomes], 6 * SECOND / 10);
+
+    let positions = world.hosts[&second].life.as_ref().unwrap().core.positions();
+    assert!((positions.last - positions.applied) * COST < SECOND, "{positions:?}");
+}
+
+#[test]
+fn s39_waiting_commands_go_to_the_next_leader() {
+    let (mut world, [leader, follower, _]) = cluster(profile());
+    let tokens: Vec<_> = (0..200).map(|_| propose(&mut world, follower, COST, None)).collect();
+    world.run_for(SECOND);
+    world.cut_off(leader);
+    for token in tokens {
+        assert!(world.outcome(token).err().is_none_or(|error| error.committed == Committed::Yes));
+    }
+    world.network.cut.clear();
+    finish(&mut world);
+}

@@ -1,0 +1,25 @@
+"""The alert for overload, as the manual gives it."""
+
+import json
+import re
+import subprocess
+from pathlib import Path
+
+from support.locations import ROOT
+from support.plugins import skips
+
+
+def test_the_alert_fires_for_lasting_overload_but_not_for_a_spike(tmp_path: Path) -> None:
+    skips.need("promtool")
+    page = (ROOT / "docs" / "operations" / "metrics.md").read_text()
+    (rules,) = re.findall(r"save alerts.yml -->\n```yaml\n(.*?)```", page, re.DOTALL)
+    values = {"lasting": "0 1 1 1 1", "spike": "0 1 0 0 0"}
+    expected = [{"exp_labels": {"job": "lasting"}}]
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": f'raftify_overloaded{{job="{job}"}}', "values": values[job]} for job in values],
+        "alert_rule_test": [{"eval_time": "3m", "alertname": "Overloaded", "exp_alerts": expected}],
+    }
+    (tmp_path / "alerts.yml").write_text(rules)
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["alerts.yml"], "tests": [case]}))
+    subprocess.run(["promtool", "test", "rules", "test.yml"], cwd=tmp_path, check=True)
