@@ -6,6 +6,7 @@ import difflib
 import importlib
 import inspect
 import logging
+import math
 import os
 import re
 import sys
@@ -397,7 +398,8 @@ def hung_program_of(config: Config) -> float:
     counts = (raft.election_tick, raft.heartbeat_tick, raft.min_election_tick, raft.max_election_tick)
     is_in_ticks = any(counts) or config.tick_interval != default_tick
     least = 0.0 if is_in_ticks else _DEFAULT_ELECTION_TICKS * float(default_tick)
-    return 3 * max(_election_timeout(config), least)
+    ticks = math.ceil(round(_election_timeout(config) / config.tick_interval, 6))
+    return 3 * max(ticks * config.tick_interval, least)
 
 
 def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:

@@ -169,6 +169,7 @@ def test_a_limit_below_the_largest_proposal_is_rejected() -> None:
         ("raft.election_timeout = '50ms'", 3.0),
         ("raft.election_timeout = 2", 6.0),
         ("raft = {election_timeout = 0.5, heartbeat_tick = 1}", 1.5),
+        ("raft = {election_timeout = 0.25, heartbeat_tick = 1}", 0.9),
         ("tick_interval = 0.02", 0.6),
     ],
 )
