@@ -21,6 +21,7 @@ from support.state_machines.stores import KeyValue, Scripted
 async def test_a_command_that_fails_is_told_in_its_place_or_raised_when_all_are_done(tmp_path: Path) -> None:
     store = Scripted()
     async with one_node(tmp_path, store) as raft:
+        await until(lambda: raft._running.caught_up)  # until then, the node has a request of its own
         commands = [b"a=1", b"raise:ValueError:first", b"a=2", b"raise:KeyError:second", b"a=3"]
         outcomes = await raft.propose_many(commands, return_exceptions=True)
         assert outcomes[0::2] == [b"", b"1", b"2"]
@@ -47,6 +48,7 @@ class Listing(KeyValue):
 async def test_the_calls_of_one_turn_keep_their_order_and_none_takes_another_with_it(tmp_path: Path) -> None:
     store = Listing()
     async with one_node(tmp_path, store, max_proposal_size=1000) as raft:
+        await until(lambda: raft._running.caught_up)  # until then, the node has a request of its own
         never_sent = asyncio.create_task(raft.propose_many([b"never", b"sent"]))
         calls = (
             raft.propose(b"1"),
@@ -79,6 +81,7 @@ async def test_calls_that_cannot_be_handed_down_end_and_leave_nothing_behind(
         raise MemoryError
 
     async with one_node(tmp_path, Listing()) as raft:
+        await until(lambda: raft._running.caught_up)  # until then, the node has a request of its own
         waiters = raft._running.bridge.waiters  # type: ignore[union-attr]
 
         def calls(count: int) -> list[Coroutine[Any, Any, list[Any]]]:
@@ -119,6 +122,7 @@ async def test_another_loop_may_propose_many(tmp_path: Path) -> None:
 async def test_cancelled_or_past_its_deadline_or_closed_it_leaves_nothing_behind(tmp_path: Path) -> None:
     store = Scripted()
     async with one_node(tmp_path, store) as raft:
+        await until(lambda: raft._running.caught_up)  # until then, the node has a request of its own
         cancelled = asyncio.create_task(raft.propose_many([b"a=1", b"wait", b"a=2"]))
         await store.entered.wait()
         cancelled.cancel()
