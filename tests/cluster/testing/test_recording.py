@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from raftify_ffi import Applied, CorruptData, Raft, RaftServiceClient, Refused
+from raftify_ffi import Applied, ApplyError, CorruptData, Raft, RaftServiceClient, Refused
 from raftify_ffi._apply.byte_store import ByteStore
 from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._model.prepare import Fragment, PrepareBatch, Verdict
@@ -108,7 +108,9 @@ async def test_rejections_fragments_and_snapshots_match_the_node(tmp_path: Path,
 async def test_a_retry_is_recorded_once(tmp_path: Path) -> None:
     async with behind_a_lossy_way(tmp_path) as (client, counter, way):
         way.lose(1)
-        await client.propose(b"add")
+        # The leader logs a retry only if it cannot send the result from its session table.
+        with pytest.raises(ApplyError):
+            await client.propose(b"raise")
         assert logged_kinds(tmp_path).count("command") > 1
         with recorded(tmp_path) as recording:
             assert recording.count == counter.sum == 1
