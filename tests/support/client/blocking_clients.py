@@ -16,10 +16,10 @@ def recorded_calls() -> Iterator[list[str]]:
     """Yields the names of the commands and queries that clients send, except for the circuit breaker's probes."""
     names, call = [], Caller.call
 
-    def record(caller, method, arguments, *others):
+    def record(caller, method, arguments, *others, **named):
         if arguments != ("", ""):
             names.append(method.__name__)
-        return call(caller, method, arguments, *others)
+        return call(caller, method, arguments, *others, **named)
 
     with patch.object(Caller, "call", record):
         yield names
