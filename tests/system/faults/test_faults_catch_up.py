@@ -112,7 +112,9 @@ async def test_the_log_stays_short_under_a_steady_load(tmp_path: Path, by: str, 
         # two snapshots and the trailing ones, several times that for what is written while a
         # snapshot is made and for pages or segments that are kept for reuse, and a few MiB more.
         entries = (100 if by == "entries" else MIB // size) + 20
-        bound = 8 * entries * size + 8 * MIB
+        # A burst can be one write, whatever the settings. Its segment and two spare ones have its size.
+        bursts = 3 * 200 * size if log_engine == "segment" else 0
+        bound = 8 * entries * size + bursts + 8 * MIB
         most = 0
         for round_ in range(12):
             done = await cluster.members[round_ % 3].call("flood", prefix=f"{round_}", count=200, size=size)
