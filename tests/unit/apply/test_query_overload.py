@@ -16,7 +16,7 @@ from raftify_ffi._apply.query_line import NO_DEADLINE, QueryLine, Ticket
 from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._sql.node.thread_turns import ThreadTurns
 from support.harness import one_node
-from support.plugins.deadlines import times_out
+from support.plugins.deadlines import growing_timeouts, times_out
 from support.polling import TIMEOUT, until
 from support.state_machines.stores import KeyValue
 
@@ -102,16 +102,25 @@ async def test_an_sql_query_that_gets_no_thread_gets_overloaded(tmp_path):
 
 
 async def test_a_store_that_answers_on_the_event_loop_skips_late_queries(tmp_path):
+    started = set()
+
     class Slow(KeyValue):
         def query(self, data):
+            started.add(data)
             time.sleep(0.01)  # stands for work
 
-    async def flood(timeout):
-        calls = (raft.query(b"", timeout=timeout) for _ in range(int(200 * timeout)))
-        raise (await asyncio.gather(*calls, return_exceptions=True))[-1]
-
     async with one_node(tmp_path, Slow()) as raft:
-        await overloaded(flood)
+        for timeout in growing_timeouts(0.4):
+            # Newer queries may pass older ones, so any of these can be the ones that run.
+            queries = [b"%f %d" % (timeout, number) for number in range(int(200 * timeout))]
+            calls = (raft.query(data, timeout=timeout) for data in queries)
+            outcomes = await asyncio.gather(*calls, return_exceptions=True)
+            skipped = {data for data, outcome in zip(queries, outcomes) if isinstance(outcome, OverloadTimeout)}
+            if skipped:
+                break
+
+        await raft.query(b"last", timeout=TIMEOUT)
+        assert skipped.isdisjoint(started)
 
 
 @pytest.mark.parametrize("name", ["its own", "19"])
