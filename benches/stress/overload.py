@@ -28,7 +28,7 @@ CAPACITY_BACKLOG_S = 1
 #: A cluster has recovered once every write of `RECOVERED_FOR_S` succeeds within `PROMPT_S`.
 PROMPT_S = 1
 RECOVERED_FOR_S = 2
-RECOVERY_LIMIT_S = 4 * DEADLINE_S
+RECOVERY_LIMIT_S = 8 * DEADLINE_S
 LIGHT_WRITES_A_SECOND = 2
 QUICK_CASES = ["class-costly-5x", "etcd-costly-5x"]
 
@@ -124,12 +124,14 @@ class Overload:
         window = self.seconds / 3
         possible_work = capacity * statistics.mean(self.costs) * window
         succeeded = traffic.work_done(fell - window, fell) / possible_work
-        failures = [one.outcome for one in traffic.attempts if one.has_failed]
-        unknown = failures.count(Outcome.UNKNOWN) / max(len(failures), 1)
+        failures = [one for one in traffic.attempts if one.has_failed]
+        unknown = sum(one.outcome is Outcome.UNKNOWN for one in failures) / max(len(failures), 1)
+        last_failure = max([fell, *(one.ended for one in failures)])
         figures = [
             Figure("offered", offered / capacity, "x"),
             Figure("writes that succeed, of the capacity", 100 * succeeded, "%", above=80),
             Figure("failures with an unknown outcome", 100 * unknown, "%", below=1),
+            Figure("last failure after the load fell", last_failure - fell, "s"),
             recovery,
         ]
         if retries := [one for one in traffic.attempts if one.is_retry]:

@@ -40,6 +40,8 @@ class NarrowLinks(DelayedLinks):
         self.faulty: int | None = None
         #: Where each node listens, behind its proxy.
         self.listen_ports = dict(enumerate(free_ports(size), start=1))
+        #: Nothing else refers to the task of a link that is stuck, so it could be collected.
+        self._tasks: list[asyncio.Task[None] | None] = []
 
     def in_front_of(self, service: Service, peer_ports: dict[int, int]) -> AbstractContextManager[None]:
         self._processes = service.processes
@@ -59,6 +61,7 @@ class NarrowLinks(DelayedLinks):
                 return False
             return caller == self.faulty or port == self.listen_ports[self.faulty]
 
+        self._tasks.append(asyncio.current_task())
         with suppress(OSError), closing(writer):
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
             with closing(far_writer):
