@@ -424,6 +424,7 @@
 /**
  * Pull form: no caller is waiting for the QUERY with this `token` any more, so you can skip or interrupt it. It needs
  * no answer, and may arrive after you have answered. You can ignore this record.
+ * Since 0.7.0, `token` can be 0, which no query has. The library then measures how soon you drain the queue.
  */
 #define RAFTIFY_EVENT_QUERY_CANCELLED 15
 

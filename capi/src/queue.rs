@@ -45,6 +45,8 @@ struct State {
     log_lines_left_out: u64,
     /// When the queue became non-empty, or a drain last left records behind.
     signalled_at: Option<Instant>,
+    /// How long after that the last records were drained.
+    last_wait: Duration,
     /// Whether the queue's handle has been freed, after which the queue is never drained.
     freed: bool,
 }
@@ -141,6 +143,9 @@ impl Queue {
             }
             state.signalled = false;
         }
+        if let Some(at) = state.signalled_at.take() {
+            state.last_wait = at.elapsed();
+        }
         let n = state.records.len().min(capacity);
         let mut lent = Vec::with_capacity(n);
         let State { records, log_lines, .. } = &mut *state;
@@ -164,6 +169,10 @@ impl Queue {
     pub(crate) fn untaken(&self) -> Option<Duration> {
         let state = self.lock();
         state.signalled_at.filter(|_| !state.records.is_empty()).map(|at| at.elapsed())
+    }
+
+    pub(crate) fn last_wait(&self) -> Duration {
+        self.lock().last_wait
     }
 
     pub(crate) fn len(&self) -> usize {

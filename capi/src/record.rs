@@ -89,6 +89,7 @@ pub const RAFTIFY_EVENT_CLOSED: i32 = 7;
 pub const RAFTIFY_EVENT_QUERY: i32 = 8;
 /// Pull form: no caller is waiting for the QUERY with this `token` any more, so you can skip or interrupt it. It needs
 /// no answer, and may arrive after you have answered. You can ignore this record.
+/// Since 0.7.0, `token` can be 0, which no query has. The library then measures how soon you drain the queue.
 pub const RAFTIFY_EVENT_QUERY_CANCELLED: i32 = 15;
 /// Pull form, with the setting "prepare": judge `count` commands on the leader before they are logged.
 /// `token` is the request's number. Serve it in order with APPLY, SNAPSHOT and RESTORE, and answer with

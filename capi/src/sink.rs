@@ -174,6 +174,15 @@ impl Sink for NodeSink {
         self.machine.is_none().then(|| self.queue.untaken()).flatten()
     }
 
+    fn probe(&self) -> Duration {
+        if self.machine.is_some() {
+            return Duration::ZERO;
+        }
+        let previous_wait = self.queue.last_wait();
+        self.cancel_query(0); // no query has this id
+        previous_wait
+    }
+
     fn reports_untaken(&self) -> bool {
         self.machine.is_none()
     }

@@ -39,7 +39,7 @@ pub fn cluster(seed: u64, profile: Profile) -> World {
     world
 }
 
-fn stop(world: &mut World, node: u64) {
+pub fn stop(world: &mut World, node: u64) {
     world.perform(Act::Stop { node, after: 0, down: NEVER });
     assert!(world.run_until_so(2 * SOON, |w| w.place(node).is_none()));
 }

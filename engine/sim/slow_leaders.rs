@@ -5,7 +5,7 @@ use std::time::Duration;
 use raftify_core::types::handover::{Direction, Reason};
 use raftify_core::types::request::Request;
 
-use crate::restarts::{ask, cluster, core, NEVER};
+use crate::restarts::{ask, cluster, core, stop, NEVER};
 use crate::sim::act::Act;
 use crate::sim::profile::Profile;
 use crate::sim::units::{MILLI, SECOND};
@@ -307,6 +307,54 @@ fn s42_leader_only_work_does_not_move_leadership_to_a_lower_priority() {
     world.perform(slow_disk(1));
     write_for(&mut world, 10 * SECOND);
     assert_eq!(world.leader(), Some(2));
+}
+
+#[test]
+fn s42_leader_only_work_does_not_protect_a_worse_fault() {
+    let faults: [Fault; 2] = [
+        |node| Act::Stall { node, period: 2200 * MILLI, long: NEVER },
+        |node| Act::Freeze { node, period: 400 * MILLI, long: NEVER },
+    ];
+    for fault in faults {
+        let mut world = started(1, profile(3));
+        for _ in 0..60 {
+            if let Some(node) = world.leader() {
+                world.perform(Act::Stall { node, period: 200 * MILLI, long: SECOND });
+            }
+            write_for(&mut world, SECOND);
+        }
+        assert_eq!(world.handovers.len(), 2);
+
+        let leader = world.leader().unwrap();
+        world.perform(fault(leader));
+        write_for(&mut world, 10 * SECOND);
+        assert_eq!(world.handovers.len(), 3, "{:?}: {:?}", fault(leader), reasons(&world));
+    }
+}
+
+#[test]
+fn s42_an_idle_follower_counts_as_fast_only_if_it_is() {
+    for (stall, handovers) in [(None, 1), (Some(275 * MILLI), 0), (Some(NEVER), 0)] {
+        let mut world = started(1, profile(3));
+        world.hosts.get_mut(&1).unwrap().has_own_work = true;
+        world.perform(Act::Stall { node: 1, period: 275 * MILLI, long: NEVER });
+        if let Some(period) = stall {
+            (2..=3).for_each(|node| world.perform(Act::Stall { node, period, long: NEVER }));
+        }
+        world.run_for(25 * SECOND);
+        assert_eq!(world.handovers.len(), handovers, "{stall:?}");
+    }
+}
+
+#[test]
+fn s42_planned_restarts_do_not_delay_the_return_of_a_preferred_voter() {
+    let mut world = started(1, Profile { priorities: vec![9], ..profile(3) });
+    for _ in 0..5 {
+        stop(&mut world, 1);
+        world.start(1);
+        assert!(world.run_until_so(8 * SECOND, |w| w.leader() == Some(1)));
+        world.run_for(6 * SECOND);
+    }
 }
 
 /// Returns a cluster in which each command takes `cost`.

@@ -30,7 +30,7 @@ const STEADY_LAGS: u64 = 5;
 /// For how many election timeouts a leader that has made no progress lets the others campaign.
 const CAMPAIGN_DELAY_TIMEOUTS: u64 = 6;
 /// A member is slow if its delay exceeds both this and [`SLOW_FACTOR`] times that of a voter.
-const SLOW_DELAY_MS: u64 = 50;
+pub(crate) const SLOW_DELAY_MS: u64 = 50;
 const SLOW_FACTOR: u64 = 5;
 /// How often a failed transfer for speed is repeated before the backoff applies.
 const SPEED_RETRIES: u32 = 2;
@@ -200,6 +200,11 @@ impl Ranking {
 
     pub fn transfer_began(&mut self, local: &Local, target: NodeId) {
         self.attempts.insert(target, local.now);
+    }
+
+    /// A planned restart of a preferred leader must not delay its return, as a crash does.
+    pub fn leader_is_stopping(&mut self, local: &Local) {
+        self.backoff.reset_priority_if_calm_for(local.now, steady_time(local));
     }
 
     pub fn leader_changed(&mut self, consensus: &Consensus, peers: &PeerTable) {
@@ -416,13 +421,13 @@ impl Ranking {
             self.speed_retries_left = left;
             return true;
         }
-        let cause = match reason {
-            Reason::Slow(delay) if delay.cause() == DelayCause::Disk => BackoffCause::SlowDisk,
-            _ => BackoffCause::SlowWork,
+        let (cause, delay_ms) = match reason {
+            Reason::Slow(delay) => (backoff_cause(delay.cause()), delay.median_ms),
+            _ => (BackoffCause::SlowWork, max_lag(local) / 1000),
         };
-        let is_due = self.backoff.allows_speed_handover(local.now, cause);
+        let is_due = self.backoff.allows_speed_handover(local.now, cause, delay_ms);
         if is_due {
-            self.backoff.raise_for_speed(local.now, cause);
+            self.backoff.raise_for_speed(local.now, cause, delay_ms);
             self.speed_retries_left = SPEED_RETRIES;
         }
         is_due
@@ -460,6 +465,14 @@ impl Ranking {
     fn is_steadily_ahead(&self, local: &Local, voter: &Rank) -> bool {
         let since = self.voters.get(&voter.id).and_then(|observed| observed.working_since);
         voter.applied_index >= self.awaited_index && has_lasted(local, since, steady_time(local))
+    }
+}
+
+fn backoff_cause(cause: DelayCause) -> BackoffCause {
+    match cause {
+        DelayCause::Application => BackoffCause::SlowWork,
+        DelayCause::Process => BackoffCause::SlowProcess,
+        DelayCause::Disk => BackoffCause::SlowDisk,
     }
 }
 

@@ -54,6 +54,8 @@ pub struct Host {
     pub life: Option<Life>,
     pub paused_until: u64,
     pub stalls: Blocks,
+    /// Whether its application gets work without commands, such as queries.
+    pub has_own_work: bool,
     pub freezes: Blocks,
     /// The node was paused, so its answers may be late until this time.
     pub late_until: u64,
@@ -138,6 +140,7 @@ impl Host {
             life: None,
             paused_until: 0,
             stalls: Blocks::default(),
+            has_own_work: false,
             freezes: Blocks::default(),
             late_until: 0,
             rate,

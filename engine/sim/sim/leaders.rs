@@ -31,10 +31,12 @@ impl World {
         let is_sending = |peer: &u64| stream_from(peer).is_some_and(|stream| stream.open && stream.passed > now);
         let senders: Vec<u64> = self.network.narrow.keys().copied().filter(is_sending).collect();
         let stall = self.hosts[&at.0].stalls.at(now);
+        let has_own_work = self.hosts[&at.0].has_own_work;
 
         let Some(life) = self.life(at) else { return };
         life.next_tick = now + interval;
-        let wait = stall.filter(|_| life.machine.busy).map_or(0, |block| now - block.start);
+        let has_work = has_own_work || life.machine.busy || life.core.needs_application_probe();
+        let wait = stall.filter(|_| has_work).map_or(0, |block| now - block.start);
         life.core.note_application_wait(Duration::from_micros(wait));
         senders.into_iter().for_each(|peer| life.core.note_partial_message(peer));
     }

@@ -573,7 +573,7 @@ mod tests {
             incarnation: Some(Uid(5)),
             past: Past { starts: vec![3, u64::MAX], went_back: "told by node 2".into() },
             archive_position: 12,
-            backoff: BackoffLevels { revision: 5, speed: 2, priority: 1, last_cause: 2 },
+            backoff: BackoffLevels { revision: 5, speed: 2, priority: 1, last_cause: 2, last_delay_ms: 80 },
         };
         assert_eq!(decode_identity(&encode_identity(&identity)), Ok(identity.clone()));
         let fresh = Identity { incarnation: None, ..identity.clone() };

@@ -462,7 +462,7 @@ impl Driver {
         if self.sink.has_no_queries() {
             self.core.queries_taken();
         }
-        self.core.note_application_wait(self.sink.untaken().unwrap_or_default());
+        self.core.note_application_wait(self.measure_application_wait());
         for peer in self.transport.take_partial_senders() {
             self.core.note_partial_message(peer);
         }
@@ -483,6 +483,18 @@ impl Driver {
             // The process was paused. The missed ticks are skipped, so that the pause itself starts
             // no election.
             self.next_tick = now + self.options.config.tick_interval;
+        }
+    }
+
+    fn measure_application_wait(&self) -> Duration {
+        let config = &self.options.config;
+        match self.sink.untaken() {
+            Some(wait) => wait,
+            // Earlier ticks have seen the rest of a longer wait.
+            None if config.answers_queries && self.core.needs_application_probe() => {
+                self.sink.probe().min(config.tick_interval)
+            }
+            None => Duration::ZERO,
         }
     }
 

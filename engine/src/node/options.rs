@@ -47,6 +47,11 @@ pub trait Sink: Send + Sync + 'static {
     fn untaken(&self) -> Option<Duration> {
         None
     }
+    /// Queues an item that the application ignores, and returns for how long the previous items have waited. Called
+    /// only if `answers_queries` is set.
+    fn probe(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Whether [`Self::untaken`] can tell.
     fn reports_untaken(&self) -> bool {
         false

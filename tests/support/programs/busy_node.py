@@ -6,7 +6,7 @@ import os
 import sys
 import time
 
-from raftify_ffi import Config, Raft, Replicated, command, run
+from raftify_ffi import Config, Raft, Replicated, command, query, run
 
 
 class Work(Replicated):
@@ -22,6 +22,10 @@ class Work(Replicated):
     @command
     def take(self, seconds: float) -> None:
         time.sleep(seconds)
+
+    @query
+    def count(self) -> int:
+        return len(self.rows)
 
 
 def stall_if_asked(node_id: int) -> None:

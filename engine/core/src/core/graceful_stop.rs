@@ -27,6 +27,7 @@ impl Core {
         if !self.prepare.has_held_for_round(&self.local, &self.peers, &self.pipeline) {
             self.run_prepare_step();
         }
+        self.note_planned_stop();
         self.stop = Some(GracefulStop::begin(&self.local, token, timeout));
         self.snapshots.keep_log_for_restart();
     }

@@ -6,7 +6,7 @@ use super::Core;
 use crate::clock::micros;
 use crate::compatibility::needs_switch;
 use crate::machine_versions::voters_without_version;
-use crate::ranking::OwnFacts;
+use crate::ranking::{OwnFacts, SLOW_DELAY_MS};
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskState;
 use crate::types::handover::Reason;
@@ -29,9 +29,26 @@ impl Core {
         Duration::from_micros(self.transfers.ranking.delays.application_wait())
     }
 
+    /// Whether that wait must be measured even without work, because the leader may soon compare it with its own.
+    pub fn needs_application_probe(&self) -> bool {
+        let leader = self.peers.report(self.consensus.leader_id());
+        leader.is_some_and(|report| report.application_peak_ms > SLOW_DELAY_MS)
+    }
+
     /// Reports that a part of a large message has arrived from `peer` since the last tick.
     pub fn note_partial_message(&mut self, peer: NodeId) {
         self.transfers.ranking.traffic.arriving.insert(peer);
+    }
+
+    /// Updates the backoff before a leader stops. The reports cannot wait for a tick, which may never come.
+    pub(super) fn note_planned_stop(&mut self) {
+        let levels = self.transfers.ranking.backoff.levels();
+        if self.is_leader() {
+            self.transfers.ranking.leader_is_stopping(&self.local);
+        }
+        if self.transfers.ranking.backoff.levels() != levels {
+            self.send_reports();
+        }
     }
 
     pub(super) fn time_disk_and_commands(&mut self) {

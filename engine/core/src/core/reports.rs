@@ -51,6 +51,7 @@ impl Core {
             can_serve: self.can_serve(),
             has_stepped_down: ranking.has_stepped_down,
             delay: ranking.delays.delay(),
+            application_peak_ms: ranking.delays.application_peak() / 1000,
             traffic: Some(traffic),
             backoff: Some(ranking.backoff.levels()),
             needs_entries: is_archived || self.requests.awaits_entries(),

@@ -3,6 +3,7 @@
 //! The levels belong to the cluster: the leader changes them, and every member stores the newest that it has seen.
 //! Times are not stored, so a restart begins the current wait again.
 
+use super::SLOW_FACTOR;
 use crate::clock::Micros;
 use crate::types::member_report::{BackoffCause, BackoffLevels};
 
@@ -45,8 +46,14 @@ impl Backoff {
         self.calm_since = now;
     }
 
-    pub(super) fn raise_for_speed(&mut self, now: Micros, cause: BackoffCause) {
+    pub(super) fn raise_for_speed(&mut self, now: Micros, mut cause: BackoffCause, mut delay_ms: u64) {
+        // Otherwise two faults could take turns at being the worse one.
+        if self.is_waiting(now) {
+            cause = cause.max(self.levels.last_cause());
+            delay_ms = delay_ms.max(self.levels.last_delay_ms);
+        }
         self.levels.set_last_cause(cause);
+        self.levels.last_delay_ms = delay_ms;
         self.set(now, self.levels.speed.saturating_add(1), self.levels.priority);
         self.speed_raised_at = now;
     }
@@ -62,13 +69,16 @@ impl Backoff {
         now.saturating_sub(self.speed_raised_at) < FIRST_SPEED_WAIT_US.saturating_mul(4u64.pow(repeats))
     }
 
-    pub(super) fn allows_speed_handover(&self, now: Micros, cause: BackoffCause) -> bool {
-        match (self.levels.last_cause(), cause) {
-            // Otherwise a preferred node would stay although it is slow whenever it leads.
-            (BackoffCause::Priority, _) => true,
-            // Leader-only work must not protect a failing disk.
-            (BackoffCause::SlowWork, BackoffCause::SlowDisk) => true,
-            _ => !self.is_waiting(now),
+    /// The wait that leader-only work has caused must not protect a leader with a worse fault.
+    pub(super) fn allows_speed_handover(&self, now: Micros, cause: BackoffCause, delay_ms: u64) -> bool {
+        let is_much_slower = delay_ms > self.levels.last_delay_ms.saturating_mul(SLOW_FACTOR);
+        cause > self.levels.last_cause() || is_much_slower || !self.is_waiting(now)
+    }
+
+    /// Forgets the handovers for priority if this leader has had no reason to hand over for `time`.
+    pub(super) fn reset_priority_if_calm_for(&mut self, now: Micros, time: Micros) {
+        if self.levels.priority > 0 && now.saturating_sub(self.calm_since) >= time {
+            self.set(now, self.levels.speed, 0);
         }
     }
 

@@ -99,6 +99,11 @@ impl Delays {
         self.delay
     }
 
+    pub fn application_peak(&self) -> Micros {
+        let delays = self.intervals.iter().map(|interval| interval.unexplained);
+        delays.filter(|(_, cause)| *cause == DelayCause::Application).max().map_or(0, |(delay, _)| delay)
+    }
+
     pub fn latest(&self) -> Micros {
         self.intervals.front().map_or(0, |interval| interval.unexplained.0)
     }

@@ -39,9 +39,12 @@ pub struct MemberReport {
     /// The term of the leader that sent that command.
     #[prost(uint64, tag = "12")]
     pub dropped_in_term: u64,
-    /// Unknown in the first seconds of a start. Releases up to 0.6.0 send neither this nor the next two fields.
+    /// Unknown in the first seconds of a start. Releases up to 0.6.0 send neither this nor the next three fields.
     #[prost(message, optional, tag = "20")]
     pub delay: Option<Delay>,
+    /// The longest recent delay that its application has caused. It is known before `delay` is.
+    #[prost(uint64, tag = "23")]
+    pub application_peak_ms: u64,
     #[prost(message, optional, tag = "21")]
     pub traffic: Option<TrafficReport>,
     #[prost(message, optional, tag = "22")]
@@ -104,13 +107,17 @@ pub struct BackoffLevels {
     pub priority: u32,
     #[prost(enumeration = "BackoffCause", tag = "4")]
     pub last_cause: i32,
+    /// The delay of the leader that last handed over for speed.
+    #[prost(uint64, tag = "5")]
+    pub last_delay_ms: u64,
 }
 
-/// The reason for the handover that last raised the backoff.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+/// The reason for the handover that last raised the backoff. A later one is less likely to follow the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum BackoffCause {
-    SlowWork = 0,
-    SlowDisk = 1,
-    Priority = 2,
+    Priority = 0,
+    SlowWork = 1,
+    SlowProcess = 2,
+    SlowDisk = 3,
 }
