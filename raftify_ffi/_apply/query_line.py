@@ -49,6 +49,11 @@ class Ticket(Struct, frozen=True, gc=False):
         left = deadline - now
         return Ticket.within(now, left - min(left * _RUN_SHARE, _MAX_RUN_MARGIN_S))
 
+    def outlasts(self, other: Ticket, now: float) -> bool:
+        """Returns whether this query may wait for over twice as long as `other` could at first."""
+        half_wait = other.start_by - other.yields_at
+        return self.start_by - now > 4 * half_wait
+
 
 NO_DEADLINE: Final = Ticket()
 #: The ticket of the running async query, for a store that has a line of its own.
@@ -72,6 +77,9 @@ class _Lane(Generic[T]):
             self.yielded.append(recent.popleft())
 
         source = recent or self.yielded
+        if recent and self.yielded and recent[0][0].outlasts(self.yielded[0][0], now):
+            source = self.yielded
+
         if len(source) <= count:
             taken = list(source)
             source.clear()

@@ -232,6 +232,6 @@ def test_busy_callers_get_equal_time_and_reruns_a_fifth(seed):
 
 def test_a_query_yields_to_newer_ones_after_half_of_its_wait():
     line = QueryLine(lambda _: True)
-    for name, since, wait in [("old", 0, 10), ("patient", 0, math.inf), ("new", 4, 10)]:
+    for name, since, wait in [("old", 0, 10), ("new", 4, 10), ("patient", 4, math.inf)]:
         line.put(Ticket.within(since, wait), name)
-    assert [line.take(1, 6)[0][1] for _ in range(3)] == ["patient", "new", "old"]
+    assert [line.take(1, 6)[0][1] for _ in range(3)] == ["new", "old", "patient"]

@@ -35,6 +35,12 @@ impl WaitLimit {
         (self.start_by < Micros::MAX).then(|| self.start_by.saturating_sub(now))
     }
 
+    /// Whether this query may wait for over twice as long as `other` could at first.
+    fn outlasts(&self, other: WaitLimit, now: Micros) -> bool {
+        let half_wait = other.start_by.saturating_sub(other.yields_at);
+        self.start_by.saturating_sub(now) > half_wait.saturating_mul(4)
+    }
+
     pub fn is_over(&self, now: Micros) -> bool {
         self.start_by <= now
     }
@@ -72,7 +78,7 @@ impl WaitingQuery {
     }
 }
 
-/// One caller's waiting queries, oldest first. Queries that have yielded come last.
+/// One caller's waiting queries, oldest first. Queries that have yielded come last, unless the others have far more time.
 #[derive(Default)]
 pub struct QueryLine {
     recent: VecDeque<WaitingQuery>,
@@ -96,21 +102,43 @@ impl QueryLine {
         self.recent.push_front(query);
     }
 
-    /// Returns the query that [`Self::pop`] would remove.
-    pub fn peek(&mut self, now: Micros) -> Option<WaitingQuery> {
+    /// Returns the queue whose first query goes next.
+    fn next_queue(&mut self, now: Micros) -> &mut VecDeque<WaitingQuery> {
         while self.recent.front().is_some_and(|query| query.limit.yields_at <= now) {
             self.yielded.extend(self.recent.pop_front());
         }
-        self.recent.front().or(self.yielded.front()).copied()
+        match (self.recent.front(), self.yielded.front()) {
+            (Some(recent), Some(yielded)) if recent.limit.outlasts(yielded.limit, now) => &mut self.yielded,
+            (Some(_), _) => &mut self.recent,
+            (None, _) => &mut self.yielded,
+        }
+    }
+
+    /// Returns the query that [`Self::pop`] would remove.
+    pub fn peek(&mut self, now: Micros) -> Option<WaitingQuery> {
+        self.next_queue(now).front().copied()
     }
 
     pub fn pop(&mut self, now: Micros) -> Option<WaitingQuery> {
-        self.peek(now)?;
-        self.recent.pop_front().or_else(|| self.yielded.pop_front())
+        self.next_queue(now).pop_front()
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&mut WaitingQuery) -> bool) {
         self.yielded.retain_mut(&mut keep);
         self.recent.retain_mut(keep);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn s46_a_query_yields_only_to_those_with_a_similar_deadline() {
+        let mut line = QueryLine::default();
+        for (id, since, wait) in [(1, 0, Some(10)), (2, 4, Some(10)), (3, 4, Some(100)), (4, 4, None)] {
+            line.push(WaitingQuery::new(id, since, WaitLimit::within(since, wait)));
+        }
+        assert_eq!([(); 4].map(|()| line.pop(6).unwrap().id), [2, 1, 3, 4]);
     }
 }
