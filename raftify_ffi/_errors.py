@@ -550,3 +550,9 @@ def plain_copy(error: E) -> E:
     copy = _unpickle(type(error), error.message, error.__dict__)
     copy.__cause__ = error.__cause__
     return copy
+
+
+def with_unknown_outcome(error: RaftError, message: str) -> RaftError:
+    """Returns an error like this rejection, for a call of which another part may have been committed."""
+    kind = RaftTimeout if isinstance(error, OverloadTimeout) else type(error)
+    return _unpickle(kind, message, {**error.__dict__, "committed": None, "retryable": False})
