@@ -2389,6 +2389,23 @@ raftify_status raftify_client_propose_row(struct raftify_client *client,
                                           struct raftify_error **error);
 
 /**
+ * Like raftify_client_propose_row, for the commands of separate calls. An overloaded leader admits them
+ * one by one, whereas it admits all commands of raftify_client_propose_row together.
+ *
+ * first_token, data, len, lens, count, timeout_ms, error: as for raftify_client_propose_row.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: 0.7.0.
+ */
+raftify_status raftify_client_propose_each_row(struct raftify_client *client,
+                                               uint64_t first_token,
+                                               const uint8_t *data,
+                                               size_t len,
+                                               const uint64_t *lens,
+                                               size_t count,
+                                               int64_t timeout_ms,
+                                               struct raftify_error **error);
+
+/**
  * Like raftify_client_propose, but always uses a session, regardless of the "session" setting. The
  * command is applied at most once, however often it is retried. This lets one client send commands both
  * with and without a session.

@@ -241,6 +241,33 @@ pub unsafe extern "C" fn raftify_client_propose_row(
     }
 }
 
+/// Like raftify_client_propose_row, for the commands of separate calls. An overloaded leader admits them
+/// one by one, whereas it admits all commands of raftify_client_propose_row together.
+///
+/// first_token, data, len, lens, count, timeout_ms, error: as for raftify_client_propose_row.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+///   CLOSED, FORKED. Since: 0.7.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_client_propose_each_row(
+    client: *mut ClientHandle,
+    first_token: u64,
+    data: *const u8,
+    len: usize,
+    lens: *const u64,
+    count: usize,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(client, error, |client| {
+            let timeout = timeout(timeout_ms)?;
+            let (data, lens) = (slice(data, len, "data")?, slice(lens, count, "lens")?);
+            client.client.propose_each(row(first_token, data, lens)?, timeout)
+        })
+    }
+}
+
 /// Like raftify_client_propose, but always uses a session, regardless of the "session" setting. The
 /// command is applied at most once, however often it is retried. This lets one client send commands both
 /// with and without a session.

@@ -6,6 +6,7 @@ use raftify_core::types::prepare::PrepareMode;
 use raftify_core::types::request::{Reply, Token};
 use raftify_core::{Committed, ErrorCode, PREPARE_FORMAT};
 
+use crate::sim::client_state::Op;
 use crate::sim::profile::Profile;
 use crate::sim::run::finish;
 use crate::sim::units::{MILLI, SECOND};
@@ -168,6 +169,66 @@ fn s39_a_lone_burst_succeeds_in_order() {
             assert!(indexes.is_sorted());
         }
         assert!(!is_overloaded(&world, leader));
+    }
+}
+
+fn assert_succeeds(world: &mut World, token: Token, case: impl std::fmt::Debug) {
+    let error = world.outcome(token).err();
+    assert!(error.as_ref().is_none_or(|error| error.code == ErrorCode::ApplyFailed), "{case:?}: {error:?}");
+}
+
+#[test]
+fn s39_a_lone_burst_succeeds_although_its_estimates_are_too_high() {
+    for case in [(3, 3, 1100, 100, 5000), (4, 3, 600, 0, 2400), (0, 16, 200, 1000, 5000), (3, 0, 300, 1000, 500)] {
+        let (earlier, costly, cost_ms, cheap, timeout_ms) = case;
+        let (mut world, [_, follower, _]) = cluster(profile());
+        for _ in 0..earlier {
+            let token = propose(&mut world, follower, cost_ms * MILLI, None);
+            assert_succeeds(&mut world, token, case);
+        }
+
+        let costs = [vec![cost_ms * MILLI; costly], vec![10; cheap]].concat();
+        let send = |cost| propose(&mut world, follower, cost, Some(timeout_ms * MILLI));
+        for token in costs.into_iter().map(send).collect::<Vec<_>>() {
+            assert_succeeds(&mut world, token, case);
+        }
+    }
+}
+
+#[test]
+fn s39_sequential_cheap_commands_do_not_let_in_a_costly_burst() {
+    let (mut world, [leader, follower, _]) = cluster(profile());
+    offer(&mut world, [load(leader, 300, 10)], 1, 0);
+    for _ in 0..400 {
+        propose(&mut world, leader, COST, Some(DEADLINE));
+    }
+    let [light] = offer(&mut world, [load(follower, 10, 10)], 8, 0);
+    assert!(light.failures() == 0 && light.slowest < 2 * SECOND, "{light:?}");
+}
+
+#[test]
+fn s39_the_waiting_commands_of_a_stopping_member_get_definite_outcomes() {
+    for stopping in 0..2 {
+        let (mut world, nodes) = cluster(profile());
+        let tokens: Vec<_> = (0..200).map(|_| propose(&mut world, nodes[stopping], COST, None)).collect();
+        world.run_for(SECOND);
+        let stop =
+            world.ask_by(nodes[stopping], Op::Stop, None, |core, token| core.prepare_stop(token, Some(20 * SECOND)));
+
+        let outcomes: Vec<_> =
+            tokens.into_iter().filter_map(|token| Some(world.outcome(token).err()?.committed)).collect();
+        assert!(outcomes.contains(&Committed::No) && !outcomes.contains(&Committed::Unknown), "{outcomes:?}");
+        world.outcome(stop.unwrap()).unwrap();
+    }
+}
+
+#[test]
+fn s39_a_follower_whose_commands_wait_reports_no_lost_forward() {
+    let (mut world, [_, follower, _]) = cluster(profile());
+    for _ in 0..300 {
+        propose(&mut world, follower, COST, Some(DEADLINE));
+        world.run_for(COST / 4);
+        assert!(world.hosts[&follower].life.as_ref().unwrap().core.is_forwarding());
     }
 }
 

@@ -46,7 +46,7 @@ use attempts::was_removed;
 use backup::Transfer;
 use cluster::Cluster;
 use deadlines::{for_the_node, timed_out};
-use main_task::{Input, MainTask, Pending};
+use main_task::{Input, MainTask, Pending, ProposalKind};
 use node::{dialling, unreachable_node};
 use repeat::Repeater;
 use request::RequestContext;
@@ -143,18 +143,23 @@ impl Client {
         self.accept(1, bytes, Input::Ask { token, request, timeout })
     }
 
-    /// Accepts all of these proposals, to be sent in this order, or none of them.
+    /// Accepts all of these proposals, to be sent in this order, or none of them. The leader admits them together.
     pub fn propose_many(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
-        self.propose(proposals, false, timeout)
+        self.propose(proposals, ProposalKind::Group, timeout)
     }
 
-    /// Like [`Self::propose_many`], but sends the proposals through the client's session, so that each is applied
+    /// Like [`Self::propose_many`], for the commands of separate calls. An overloaded leader may admit only some.
+    pub fn propose_each(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
+        self.propose(proposals, ProposalKind::Separate, timeout)
+    }
+
+    /// Like [`Self::propose_each`], but sends the proposals through the client's session, so that each is applied
     /// at most once even if it is retried.
     pub fn propose_in_session(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
-        self.propose(proposals, true, timeout)
+        self.propose(proposals, ProposalKind::InSession, timeout)
     }
 
-    fn propose(&self, proposals: Vec<(Token, Bytes)>, in_session: bool, timeout: Timeout) -> Result<()> {
+    fn propose(&self, proposals: Vec<(Token, Bytes)>, kind: ProposalKind, timeout: Timeout) -> Result<()> {
         if proposals.len() > MAX_PENDING {
             return Err(Error::not_done(
                 ErrorCode::InvalidArgument,
@@ -165,7 +170,7 @@ impl Client {
             ));
         }
         let bytes = proposals.iter().map(|(_, data)| data.len()).fold(0, usize::saturating_add);
-        self.accept(proposals.len(), bytes, Input::Proposals { proposals, in_session, timeout })
+        self.accept(proposals.len(), bytes, Input::Proposals { proposals, kind, timeout })
     }
 
     fn accept(&self, requests: usize, bytes: usize, input: Input) -> Result<()> {

@@ -17,12 +17,12 @@ from __future__ import annotations
 import asyncio
 from array import array
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain, groupby
+from itertools import groupby
 from operator import itemgetter, methodcaller
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from .._errors import Overloaded, OverloadTimeout, RaftError, RaftTimeout
+from .._errors import RaftError, with_unknown_outcome
 from .._ffi.client import NativeClient
 from .._ffi.node import NativeNode
 from .._ffi.timeouts import span
@@ -134,6 +134,13 @@ class Outbox:
         if not waiting:
             return
 
+        try:
+            self._submit_all(waiting, has_batches)
+        except BaseException as error:  # such as Ctrl-C
+            self._fail_unsubmitted(waiting, error)
+            raise
+
+    def _submit_all(self, waiting: list[Item], has_batches: bool) -> None:
         self._waiters.withdrawals.flush()
         self._is_sequential = len(waiting) == 1 and not len(self._waiters)
         if self._timer is not None:
@@ -149,34 +156,15 @@ class Outbox:
         # Skip cancelled proposals.
         sent = [item for item in waiting if not item[1].cancelled()]
         for timeout_ms, run in groupby(sent, itemgetter(0)):
-            self._submit_parts(_parts(run), timeout_ms)
+            for part in _parts(run):
+                self._submit_part(part, timeout_ms)
 
-    def _submit_parts(self, parts: list[Part], timeout_ms: int) -> None:
-        """Submits several parts, in one call if possible. If one part is rejected, the others are still submitted."""
-        # A node gets each batch in a call of its own, so that the leader admits it whole.
-        if len(parts) > 1 and not isinstance(self._native, NativeNode):
-            commands = list(chain.from_iterable(commands for _, commands in parts))
-            tokens = TOKENS.take(len(commands))
-            at = tokens.start
-            for waiter, part_commands in parts:
-                self._waiters.expect(waiter, range(at, at + len(part_commands)), self._loop)
-                at += len(part_commands)
-            try:
-                if self._submit(tokens, commands, timeout_ms, can_split=True):
-                    return
-                self._waiters.forget(tokens)
-            except RaftError:
-                # The call is all-or-nothing, so retry each part separately.
-                self._waiters.forget(tokens)
-            except BaseException as error:
-                self._waiters.forget(tokens)
-                for waiter, _ in parts:
-                    _fail(waiter, error)
-                if isinstance(error, Exception):
-                    return
-                raise
-        for part in parts:
-            self._submit_part(part, timeout_ms)
+    def _fail_unsubmitted(self, items: list[Item], error: BaseException) -> None:
+        """Fails the proposals that an interrupted flush has not passed to the library."""
+        submitted = {*self._futures.copy().values(), *self._waiters.batches.copy().values()}
+        for _, waiter, _ in items:
+            if waiter not in submitted:
+                self._loop.call_soon(_fail, waiter if isinstance(waiter, Batch) else (waiter,), error)
 
     def _submit_part(self, part: Part, timeout_ms: int) -> None:
         waiter, commands = part
@@ -235,18 +223,18 @@ class Outbox:
         into one buffer, which stays in memory as a whole even if the node has room for only one of them.
         """
         sizes = array("Q", map(len, commands))
-        if isinstance(self._native, NativeNode):
-            is_large = sum(sizes) > _MAX_JOINED_BYTES
-            if is_large and can_split:
+        is_group = not can_split and not self._in_session
+        if isinstance(self._native, NativeNode) and sum(sizes) > _MAX_JOINED_BYTES:
+            if can_split:
                 return False
-            if not can_split and not self._in_session:
-                if is_large:
-                    self._native.propose_many(tokens[0], timeout_ms, commands)
-                else:
-                    self._native.propose_group(tokens[0], timeout_ms, b"".join(commands), sizes)
+            if is_group:
+                self._native.propose_many(tokens[0], timeout_ms, commands)
                 return True
 
-        self._native.propose_row(tokens[0], timeout_ms, b"".join(commands), sizes, self._in_session)
+        if is_group:
+            self._native.propose_group(tokens[0], timeout_ms, b"".join(commands), sizes)
+        else:
+            self._native.propose_row(tokens[0], timeout_ms, b"".join(commands), sizes, self._in_session)
         return True
 
     def give_up(self, waiter: asyncio.Future[bytes] | Batch) -> None:
@@ -377,21 +365,20 @@ async def outcomes_of(batch: Batch, return_exceptions: bool) -> list[Any]:
 
 
 def _failure_of(outcomes: list[Any]) -> BaseException:
-    """Returns a batch's first failure. Under overload, it says `committed=False` only if that is true of all."""
+    """Returns a batch's first failure. It says `committed=False` only if that is true of all."""
     first = next(outcome for outcome in outcomes if isinstance(outcome, BaseException))
-    if not isinstance(first, RaftError) or type(first) not in (Overloaded, OverloadTimeout, RaftTimeout):
+    if not isinstance(first, RaftError) or first.committed is not False:
         return first
 
     rejected = sum(isinstance(outcome, RaftError) and outcome.committed is False for outcome in outcomes)
-    if first.committed is not False or rejected == len(outcomes):
+    if rejected == len(outcomes):
         return first
 
-    kind = RaftTimeout if isinstance(first, RaftTimeout) else Overloaded
-    return kind(
+    message = (
         f"{rejected} of {len(outcomes)} commands were not committed, but the others may be; pass "
-        f"return_exceptions=True to get each outcome. The first failure: {first}",
-        committed=None,
+        f"return_exceptions=True to get each outcome. The first failure: {first}"
     )
+    return with_unknown_outcome(first, message)
 
 
 def _parts(items: Iterable[Item]) -> list[Part]:

@@ -174,8 +174,7 @@ class RaftServiceClient:
     ) -> list[Any]:
         """Replicates several commands, and returns their results in the same order, like `Raft.propose_many`.
 
-        The commands are sent in order, but one that is retried may be applied after later ones. An overloaded
-        leader may admit only the first ones. The call then raises a `RaftTimeout` whose `committed` is None.
+        The commands are sent in order, but one that is retried may be applied after later ones.
         """
         refuse_inside_store("propose_many()")
         outbox, timeout = await self._caller.open_outbox(in_session=False, timeout=timeout)

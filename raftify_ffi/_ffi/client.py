@@ -26,6 +26,7 @@ _MAX_MS: Final = 1 << 62
 _propose: Final = keeping_gil(lib.raftify_client_propose)
 _propose_in_session: Final = keeping_gil(lib.raftify_client_propose_in_session)
 _propose_row: Final = keeping_gil(lib.raftify_client_propose_row)
+_propose_each_row: Final = keeping_gil(lib.raftify_client_propose_each_row)
 _propose_in_session_row: Final = keeping_gil(lib.raftify_client_propose_in_session_row)
 _query: Final = keeping_gil(lib.raftify_client_query)
 _query_stale: Final = keeping_gil(lib.raftify_client_query_stale)
@@ -56,8 +57,12 @@ class NativeClient(Pointer):
 
     def propose_row(self, first_token: int, timeout_ms: int, data: bytes, sizes: array[int], in_session: bool) -> None:
         """Proposes concatenated commands, all or none, with consecutive tokens. `sizes` has the type code `Q`."""
-        function = _propose_in_session_row if in_session else _propose_row
+        function = _propose_in_session_row if in_session else _propose_each_row
         self._call_keeping_gil(function, first_token, data, len(data), *sizes.buffer_info(), timeout_ms)
+
+    def propose_group(self, first_token: int, timeout_ms: int, data: bytes, sizes: array[int]) -> None:
+        """Like `propose_row`, for commands that the leader must admit together."""
+        self._call_keeping_gil(_propose_row, first_token, data, len(data), *sizes.buffer_info(), timeout_ms)
 
     def withdraw(self, tokens: list[int]) -> None:
         """Stops retrying or watching for these requests."""

@@ -535,8 +535,9 @@ class Raft(Generic[S]):
     ) -> list[Any]:
         """Replicates several commands in order, and returns their results in the same order.
 
-        The node accepts either all the commands or none. The call waits for every outcome, and then raises the first
-        failure, if there is one.
+        The node accepts either all the commands or none, and an overloaded leader admits them together. The call waits
+        for every outcome, and then raises the first failure, if there is one. Its `committed` is False only if that
+        holds for all the commands. Other callers wait behind the whole batch, so keep it short.
 
         Args:
             commands: The commands, each as for `propose`.
@@ -544,7 +545,7 @@ class Raft(Generic[S]):
             return_exceptions: If True, each failure is returned in the list instead of being raised.
 
         Raises:
-            Overloaded: The node rejected the whole batch.
+            Overloaded: The cluster has no room or no time for the batch.
         """
         refuse_inside_store("propose_many()")
         taken = list(commands)

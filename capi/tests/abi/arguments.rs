@@ -88,6 +88,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_snapshot_read(null_mut(), buffer.as_mut_ptr(), 4, &mut size);
         raftify_client_propose(c, 1, d, 1, -2, e);
         raftify_client_propose_row(c, 1, d, 1, &1, 1, -2, e);
+        raftify_client_propose_each_row(c, 1, d, 1, &1, 1, -2, e);
         raftify_client_propose_in_session(c, 1, d, 1, -2, e);
         raftify_client_propose_in_session_row(c, 1, d, 1, &1, 1, -2, e);
         raftify_client_query(c, 1, d, 1, 0, null(), -2, e);

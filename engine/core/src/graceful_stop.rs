@@ -24,6 +24,7 @@ use crate::types::request::Token;
 pub(crate) struct GracefulStop {
     /// The request that has begun the stop, until it is answered.
     token: Option<Token>,
+    began_at: Micros,
     /// When the node stops waiting for other members. The rest of the time is for applying, and for the snapshot.
     cluster_deadline: Micros,
     deadline: Micros,
@@ -111,8 +112,8 @@ fn owes_commit_index(local: &Local, consensus: &Consensus, peers: &PeerTable) ->
 }
 
 /// The error for the calls on a stopping node. Clients retry them on another member.
-pub(crate) fn stopping_error(local: &Local) -> Error {
-    Error::not_done(ErrorCode::Closed, format!("node {} is stopping; use another member", local.id))
+pub(crate) fn stopping_error(id: NodeId) -> Error {
+    Error::not_done(ErrorCode::Closed, format!("node {id} is stopping; use another member"))
 }
 
 impl GracefulStop {
@@ -120,6 +121,7 @@ impl GracefulStop {
         let timeout = timeout.unwrap_or(Micros::MAX);
         GracefulStop {
             token: Some(token),
+            began_at: local.now,
             cluster_deadline: local.now.saturating_add(timeout / 2),
             deadline: local.now.saturating_add(timeout),
             had_leader_at: local.now,
@@ -158,17 +160,22 @@ impl GracefulStop {
         admitted
     }
 
-    /// Takes the next steps, and returns the answer to the request once it is known.
+    /// Takes the next steps, and returns the answer to the request once it is known. `has_open_commands` says
+    /// that a leader has commands of this node that are neither committed nor rejected.
     pub fn advance(
         &mut self,
         local: &Local,
         consensus: &Consensus,
         peers: &PeerTable,
         machine: MachineProgress,
+        has_open_commands: bool,
     ) -> Option<(Token, Result<()>)> {
         self.token?;
         let may_wait = self.may_wait_for_cluster(local, consensus, peers);
-        if !self.is_sealed() && may_wait && !is_released(local, consensus, peers) {
+        // A sealed log would never learn their outcomes.
+        let awaits_outcomes =
+            has_open_commands && !consensus.is_leader() && local.is_within_work_timeout(self.began_at);
+        if !self.is_sealed() && may_wait && (awaits_outcomes || !is_released(local, consensus, peers)) {
             return None;
         }
         let sealed_at = *self.sealed_at.get_or_insert(local.now);

@@ -122,6 +122,11 @@ impl Local {
         self.now.saturating_sub(at) <= micros(self.config.work_timeout())
     }
 
+    /// Whether this command renews a lease (S39, admission).
+    pub(crate) fn is_renewal(&self, command: &[u8]) -> bool {
+        self.config.renewal_prefixes.iter().any(|prefix| command.starts_with(prefix))
+    }
+
     /// Whether at most one election timeout has passed since `at`.
     pub(crate) fn is_recent(&self, at: Micros) -> bool {
         self.now.saturating_sub(at) <= micros(self.config.election_timeout())

@@ -61,6 +61,7 @@ impl World {
         let attempt = Attempt {
             retry: self.customer(&retry).doubtful.contains(&seat),
             caller_timeout_ms: timeout.map_or(0, |timeout| (timeout * (retry.left + 1) / MILLI) as u32),
+            ..Attempt::default()
         };
         let place = InSession { session: seat.session, sequence: seat.sequence, first_open, attempt };
         let request = Request::ProposeInSession(place, machine::encode(command, padding as usize).into());

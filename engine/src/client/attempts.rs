@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{sleep, Instant};
+use tokio::time::{sleep, sleep_until, Instant};
 
 use super::cluster::{Cluster, Route};
 use super::deadlines::for_the_node;
@@ -26,7 +26,7 @@ use super::timing::{
     ATTEMPT_TIMEOUT, MEMBER_SEARCH_TIMEOUT, REPLY_MARGIN, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN, TRANSFER_TIME_PER_BYTE,
 };
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::request::{Reply, Request};
+use crate::request::{Group, Reply, Request};
 use crate::sys::locks::lock;
 use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::call_stream::Asked;
@@ -53,7 +53,7 @@ pub(super) enum ClientCall<'a> {
     /// A request that takes effect every time it is executed. It is retried only if it definitely was not.
     CountsEachTime(&'a Request),
     /// A command that its session deduplicates. It is retried until its outcome is known.
-    InSession(&'a CommandSlot, &'a Bytes),
+    InSession(&'a CommandSlot, Group, &'a Bytes),
     /// A request that is safe to execute twice: an unused session eventually expires, and an unused id is harmless.
     Harmless(&'a Request),
 }
@@ -63,8 +63,8 @@ impl ClientCall<'_> {
     fn request(&self, deadline: Option<Instant>, progress: &Progress) -> Cow<'_, Request> {
         match self {
             ClientCall::CountsEachTime(request) | ClientCall::Harmless(request) => Cow::Borrowed(request),
-            ClientCall::InSession(slot, data) => {
-                let place = slot.now(progress.earlier() != Committed::No, deadline);
+            ClientCall::InSession(slot, group, data) => {
+                let place = slot.now(*group, progress.earlier() != Committed::No, deadline);
                 Cow::Owned(Request::ProposeInSession(place, Bytes::clone(data)))
             }
         }
@@ -74,7 +74,7 @@ impl ClientCall<'_> {
     fn patience(&self) -> Option<Duration> {
         match self {
             ClientCall::CountsEachTime(_) => None,
-            ClientCall::InSession(_, data) => {
+            ClientCall::InSession(.., data) => {
                 let bytes = u32::try_from(data.len()).unwrap_or(u32::MAX);
                 Some(ATTEMPT_TIMEOUT.saturating_add(TRANSFER_TIME_PER_BYTE.saturating_mul(bytes)))
             }
@@ -225,7 +225,7 @@ async fn until_final(
                 (addr, go_on(cluster, &call.request(deadline, progress), first, patience, progress).await)
             }
             None => {
-                let in_flight = paced(cluster, &call.request(deadline, progress), last_retry, progress).await;
+                let in_flight = paced(cluster, &call.request(deadline, progress), last_retry, progress).await?;
                 let request = call.request(deadline, progress);
                 let addr = cluster.pick_for(&request);
                 let result = attempt_on_member(cluster, &request, &addr, deadline, patience, progress).await;
@@ -326,9 +326,14 @@ async fn until_final(
 
 /// Waits until the client's window has room for a request. One that waits past `last_send` is never sent, because its
 /// outcome would probably be unknown.
-async fn paced(cluster: &Cluster, request: &Request, last_send: Option<Instant>, progress: &Progress) -> InFlight {
+async fn paced(
+    cluster: &Cluster,
+    request: &Request,
+    last_send: Option<Instant>,
+    progress: &Progress,
+) -> Result<InFlight> {
     if let Some(in_flight) = cluster.pacer.try_send(request) {
-        return in_flight;
+        return Ok(in_flight);
     }
     let earlier = progress.last();
     lock(&progress.last).get_or_insert_with(|| {
@@ -337,13 +342,27 @@ async fn paced(cluster: &Cluster, request: &Request, last_send: Option<Instant>,
                     raise the timeout";
         Error::not_done(ErrorCode::Timeout, text)
     });
-    let in_flight = cluster.pacer.send(request).await;
-    if progress.earlier() == Committed::No && last_send.is_some_and(|last| Instant::now() > last) {
-        drop(in_flight);
+
+    let since = Instant::now();
+    let too_late = async {
+        match last_send.filter(|_| progress.earlier() == Committed::No) {
+            Some(last_send) => sleep_until(last_send).await,
+            None => pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = too_late => {}
+        in_flight = cluster.pacer.send(request) => {
+            *lock(&progress.last) = earlier;
+            return Ok(in_flight);
+        }
+    }
+    // A cluster that has answered nothing is not overloaded. The caller's timer then reports the last error.
+    if !cluster.has_served_since(since) {
         return pending().await;
     }
-    *lock(&progress.last) = earlier;
-    in_flight
+    Err(cluster.reject_for_overload())
 }
 
 /// Whether the remaining time is within the margin reserved for the node's reply.
@@ -403,7 +422,7 @@ pub(super) async fn attempt(
     let (number, connection) = reached?;
     let sent = lock(&progress.sent).clone();
     let asked = connection.ask(addr, request, deadline.map(for_the_node), &sent);
-    outcome(cluster, request, (addr, number), patience, &sent, asked).await
+    outcome(cluster, request, (addr, number), patience, progress, asked).await
 }
 
 /// Returns the connection for a request. Nothing has been sent yet, so any request can still go to another member.
@@ -445,14 +464,14 @@ async fn go_on(
 ) -> Result<Reply> {
     let FirstSending { route, sent, answer, in_flight, .. } = first;
     route.addr.clone_into(&mut lock(&progress.asked));
-    *lock(&progress.sent) = sent.clone();
+    *lock(&progress.sent) = sent;
     let asked = async {
         match answer {
             FirstAnswer::Here(result) => result,
             FirstAnswer::Awaited(asked) => asked.outcome(&route.addr, request).await,
         }
     };
-    let result = outcome(cluster, request, (&route.addr, route.number), patience, &sent, asked).await;
+    let result = outcome(cluster, request, (&route.addr, route.number), patience, progress, asked).await;
     in_flight.end(&result);
     result
 }
@@ -463,14 +482,16 @@ async fn outcome(
     request: &Request,
     (addr, number): (&str, u64),
     patience: Option<Duration>,
-    sent: &Sent,
+    progress: &Progress,
     asked: impl Future<Output = Result<Reply>>,
 ) -> Result<Reply> {
     let begun = Instant::now();
+    let sent = &lock(&progress.sent).clone();
+    let has_moved = lock(&progress.last).as_ref().is_some_and(|error| error.code == ErrorCode::Timeout);
     let again = patience.is_some() || changes_nothing(request);
     let over = async {
         let moved = async {
-            failed_over(cluster, addr, request).await;
+            failed_over(cluster, addr, request, has_moved).await;
             if !again {
                 // Only later requests go to the other node. This one may have been executed, so it keeps waiting,
                 // unless the node turns out to be silent.

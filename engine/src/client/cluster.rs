@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::diagnosis::Announced;
 use super::node::{dialling, unreachable_node, Health, Node};
 use super::pacer::Pacer;
 use super::timing::{Timing, DIAL_TIMEOUTS};
 use crate::address;
 use crate::error::{Error, ErrorCode, Result};
-use crate::request::Request;
+use crate::request::{late_for_window, Request};
 use crate::sys::locks::lock;
 use crate::transport::connection::connect::connect;
 use crate::transport::connection::host_names::HostNames;
@@ -27,8 +28,11 @@ use crate::transport::tls::Tls;
 use crate::transport::MembersWire;
 
 pub(super) fn needs_machine(request: &Request) -> bool {
-    use Request::{CloseSession, OpenSession, Propose, ProposeInSession, Query, Read};
-    matches!(request, Propose(_) | ProposeInSession(..) | OpenSession | CloseSession(_) | Read | Query(_))
+    use Request::{CloseSession, OpenSession, Propose, ProposeInGroup, ProposeInSession, Query, Read};
+    matches!(
+        request,
+        Propose(_) | ProposeInGroup(..) | ProposeInSession(..) | OpenSession | CloseSession(_) | Read | Query(_)
+    )
 }
 
 pub(super) fn needs_leader(request: &Request) -> bool {
@@ -133,7 +137,8 @@ impl Cluster {
 
     /// Records what the node at `addr` reports about its application and its timing.
     pub(super) fn note_report(&self, addr: &str, members: &MembersWire) {
-        self.health(addr, |health| health.is_blocked = members.blocked);
+        let announced = Announced { is_blocked: members.blocked, is_forwarding: members.forwarding };
+        self.health(addr, |health| health.announced = announced);
         if let Some(timing) = Timing::reported_in(members) {
             *lock(&self.timing) = timing;
         }
@@ -209,6 +214,19 @@ impl Cluster {
             }
         });
         lock(&self.leaderless_since).take_if(|_| needs_leader(request));
+    }
+
+    /// Whether any node has served a command or a query since this time.
+    pub(super) fn has_served_since(&self, time: Instant) -> bool {
+        lock(&self.nodes).values().any(|node| lock(&node.health).served_at.is_some_and(|at| at >= time))
+    }
+
+    /// Returns the error for a call that has waited in this client for too long, and has a node count it in its status.
+    pub(super) fn reject_for_overload(&self) -> Error {
+        if let Some(route) = self.route() {
+            route.connection.report_overload_timeout();
+        }
+        late_for_window()
     }
 
     /// Reads or changes a node's record. A node that was never contacted has none.

@@ -21,6 +21,8 @@ pub(super) enum Condition {
     /// It shows neither work nor a fault. Its commands stay for the time limit of one attempt,
     /// and its queries for one search interval.
     Unclear,
+    /// Its application takes no work. A query leaves only the first such node, because it may be the cause.
+    Blocked,
     /// It responds, but it is cut off, hung or far behind.
     Failing,
     /// It does not respond.
@@ -39,6 +41,15 @@ impl Diagnosis {
     }
 }
 
+/// What a member tells its clients besides its status. A field is `None` if the member does not say.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Announced {
+    /// Whether its application has stopped taking work.
+    pub(super) is_blocked: Option<bool>,
+    /// Whether the commands that it accepts are reaching the leader.
+    pub(super) is_forwarding: Option<bool>,
+}
+
 /// What one member reports about itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Report {
@@ -49,13 +60,13 @@ pub(super) struct Report {
     pub(super) last_index: u64,
     pub(super) commit_index: u64,
     pub(super) applied_index: u64,
-    /// Whether its application has stopped taking work. `None` if the member does not say.
     pub(super) is_blocked: Option<bool>,
+    pub(super) is_forwarding: Option<bool>,
 }
 
 impl Report {
     /// `leader` is the status of this member's leader, which reveals a link that fails one way.
-    pub(super) fn new(status: &Status, leader: Option<&Status>, is_blocked: Option<bool>, timing: Timing) -> Self {
+    pub(super) fn new(status: &Status, leader: Option<&Status>, announced: Announced, timing: Timing) -> Self {
         let hears = |listener: &Status, id| {
             let silence = listener.peers.get(&id).and_then(|peer| peer.last_seen);
             let is_recent = silence.is_some_and(|it| it <= timing.contact_timeout().as_secs_f64());
@@ -70,7 +81,8 @@ impl Report {
                 && leader.is_none_or(|leader| hears(leader, status.node_id))
         };
         let &Status { term, last_index, commit_index, applied_index, .. } = status;
-        Report { term, is_leader, is_in_contact, last_index, commit_index, applied_index, is_blocked }
+        let Announced { is_blocked, is_forwarding } = announced;
+        Report { term, is_leader, is_in_contact, last_index, commit_index, applied_index, is_blocked, is_forwarding }
     }
 }
 
@@ -156,15 +168,22 @@ impl History {
         }
 
         let has_backlog = node.applied_index < node.last_index;
-        // An idle follower may have failed to forward a command.
+        // If the other followers fail to forward too, the cause is the leader.
+        let followers = || alternatives().filter(|other| !other.is_leader);
+        let fails_alone = followers().next().is_none() || followers().any(|other| other.is_forwarding != Some(false));
         let serves_commands = node.is_leader || has_backlog || has_advanced;
         // Without entries to apply, a hung application does not fall behind.
         let serves_queries =
             has_backlog || seen.has_served || alternatives().all(|other| other.is_blocked == Some(true));
         Diagnosis {
-            commands: if serves_commands { Condition::Working } else { Condition::Unclear },
+            commands: match node.is_forwarding {
+                Some(true) => Condition::Working,
+                Some(false) if fails_alone => Condition::Failing,
+                None if serves_commands => Condition::Working,
+                _ => Condition::Unclear,
+            },
             queries: match node.is_blocked {
-                Some(true) if !serves_queries => Condition::Failing,
+                Some(true) if !serves_queries => Condition::Blocked,
                 None if !serves_queries => Condition::Unclear,
                 _ => Condition::Working,
             },
@@ -188,6 +207,7 @@ mod tests {
             commit_index,
             applied_index,
             is_blocked: Some(false),
+            is_forwarding: Some(true),
         }
     }
 
@@ -205,17 +225,21 @@ mod tests {
     fn a_responding_node_fails_only_if_another_member_would_do_better() {
         let idle = follower(5, 5);
         let blocked = Report { is_blocked: Some(true), ..idle };
+        let unanswered = Report { is_forwarding: Some(false), ..idle };
         let cut_off = Report { is_in_contact: false, ..idle };
         for (case, node, other, commands, queries) in [
-            ("idle follower", idle, idle, Unclear, Working),
+            ("idle follower", idle, idle, Working, Working),
             ("idle leader", Report { is_leader: true, ..idle }, idle, Working, Working),
             ("all in one slow command", follower(5, 6), follower(5, 6), Working, Working),
             ("larger batch", follower(5, 90), follower(50, 90), Working, Working),
             ("hung in a command", follower(5, 6), follower(6, 6), Failing, Failing),
             ("receives no entries", idle, follower(6, 6), Failing, Failing),
-            ("blocked", blocked, idle, Unclear, Failing),
-            ("all blocked", blocked, blocked, Unclear, Working),
-            ("older release", Report { is_blocked: None, ..idle }, idle, Unclear, Unclear),
+            ("blocked", blocked, idle, Working, Blocked),
+            ("all blocked", blocked, blocked, Working, Working),
+            ("lost forward", unanswered, idle, Failing, Working),
+            ("lost forward of the only follower", unanswered, Report { is_leader: true, ..idle }, Failing, Working),
+            ("the leader answers no follower", unanswered, unanswered, Unclear, Working),
+            ("older release", Report { is_blocked: None, is_forwarding: None, ..idle }, idle, Unclear, Unclear),
             ("cut off", cut_off, idle, Failing, Failing),
             ("election", cut_off, cut_off, Unclear, Unclear),
             ("old term", idle, Report { term: 2, ..idle }, Failing, Failing),

@@ -69,10 +69,13 @@ impl FastPath {
         let deadline = new.timeout.and_then(|timeout| new.accepted.checked_add(timeout));
         let slot = match &new.request {
             Request::ProposeInSession(_, data) => match context.session.free_slot(new.token) {
-                Some(slot) => Some((Request::ProposeInSession(slot.now(false, deadline), data.clone()), slot)),
+                Some(slot) => Some((
+                    Request::ProposeInSession(slot.now(new.request.group(), false, deadline), data.clone()),
+                    slot,
+                )),
                 None => return Some(new),
             },
-            Request::Propose(_) => None,
+            Request::Propose(_) | Request::ProposeInGroup(..) => None,
             _ => return Some(new),
         };
         let request = slot.as_ref().map_or(&new.request, |(request, _)| request);

@@ -1,6 +1,7 @@
 //! The client's main task, which receives requests from callers and delivers their completions.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::search::note_pause;
 use super::shortcut::Guide;
 use crate::error::{Error, ErrorCode, Result};
 use crate::node::LogRecord;
-use crate::request::{Completion, Reply, Request, Timeout, Token};
+use crate::request::{group_id, Completion, Group, Reply, Request, Timeout, Token, NO_GROUP};
 use crate::transport::rpc::connection_event::{Answered, ConnectionEvent};
 
 /// The maximum number of inputs to handle before checking for replies again.
@@ -34,6 +35,16 @@ pub trait ClientSink: Send + Sync + 'static {
     fn closed(&self);
 }
 
+/// How the commands of one call are sent. A client with the option `session` uses it for every kind.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum ProposalKind {
+    Separate,
+    /// The leader admits them together.
+    Group,
+    /// Each is applied at most once, even if it is retried.
+    InSession,
+}
+
 pub(super) enum Input {
     Ask {
         token: Token,
@@ -42,8 +53,7 @@ pub(super) enum Input {
     },
     Proposals {
         proposals: Vec<(Token, Bytes)>,
-        /// Whether each command is applied at most once, even if it is retried.
-        in_session: bool,
+        kind: ProposalKind,
         timeout: Timeout,
     },
     /// Cancels a request whose caller has stopped waiting.
@@ -74,6 +84,8 @@ pub(super) struct MainTask {
     sink: Arc<dyn ClientSink>,
     fast_path: FastPath,
     guide: Guide,
+    group_seed: u64,
+    group_count: u64,
     /// The requests that have a task of their own.
     tasks: JoinSet<Token>,
     /// Cancels the newest task for each token. If the application uses one token for several concurrent requests,
@@ -95,6 +107,8 @@ impl MainTask {
             sink,
             fast_path: FastPath::default(),
             guide: Guide::default(),
+            group_seed: RandomState::new().hash_one(()),
+            group_count: 0,
             tasks: JoinSet::new(),
             under_way: HashMap::new(),
             close: watch::Sender::new(false),
@@ -185,7 +199,7 @@ impl MainTask {
         let (accepted, route) = (Instant::now(), self.context.cluster.route());
         let ask = |client: &mut Self, token, request: Request, timeout| {
             let request = match request {
-                Request::Propose(data) if client.context.always_in_session => command_in_session(data),
+                Request::Propose(data) if client.context.always_in_session => command_in_session(NO_GROUP, data),
                 request => request,
             };
             let timeout = timeout_of(&request, timeout, client.context.default_timeout);
@@ -199,10 +213,13 @@ impl MainTask {
         for input in inputs.drain(..) {
             match input {
                 Input::Ask { token, request, timeout } => ask(self, token, request, timeout),
-                Input::Proposals { proposals, in_session, timeout } => {
-                    let request = if in_session { command_in_session } else { Request::Propose };
+                Input::Proposals { proposals, kind, timeout } => {
+                    let is_group = kind == ProposalKind::Group && proposals.len() > 1;
+                    let group = if is_group { self.next_group() } else { NO_GROUP };
+                    let in_session = kind == ProposalKind::InSession || self.context.always_in_session;
+                    let request = if in_session { command_in_session } else { Request::command };
                     for (token, data) in proposals {
-                        ask(self, token, request(data), timeout);
+                        ask(self, token, request(group, data), timeout);
                     }
                 }
                 Input::Withdraw(token) => self.withdraw(token),
@@ -212,6 +229,11 @@ impl MainTask {
                 }
             }
         }
+    }
+
+    fn next_group(&mut self) -> Group {
+        self.group_count = self.group_count.wrapping_add(1);
+        group_id(self.group_seed, self.group_count)
     }
 
     fn withdraw(&mut self, token: Token) {

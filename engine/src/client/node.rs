@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::diagnosis::{Diagnosis, History};
+use super::diagnosis::{Announced, Diagnosis, History};
 use super::timing::{AVOID_PERIOD, DIAL_TIMEOUTS};
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
@@ -26,8 +26,7 @@ pub(super) struct Health {
     pub(super) stuck: Option<Instant>,
     /// Whether it has announced that its state machine is paused (S30, snapshot pauses).
     pub(super) is_paused: bool,
-    /// Whether it has announced that its application takes no work. `None` if it does not say.
-    pub(super) is_blocked: Option<bool>,
+    pub(super) announced: Announced,
     /// When it last served a command or a query.
     pub(super) served_at: Option<Instant>,
     /// The shortest time that it has taken to answer a probe.

@@ -15,7 +15,7 @@ use super::session::Session;
 use super::session_window::{CommandSlot, WINDOW};
 use super::timing::{RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::request::{late_for_window, InSession, Reply, Request, Token};
+use crate::request::{Attempt, Group, InSession, Reply, Request, Token};
 use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::client::changes_nothing;
 
@@ -41,8 +41,9 @@ pub(super) struct RequestContext {
 }
 
 /// Builds the request for a command in the client's session. The sequence number is assigned when it is sent.
-pub(super) fn command_in_session(data: Bytes) -> Request {
-    Request::ProposeInSession(InSession::default(), data)
+pub(super) fn command_in_session(group: Group, data: Bytes) -> Request {
+    let attempt = Attempt { group, ..Attempt::default() };
+    Request::ProposeInSession(InSession { attempt, ..InSession::default() }, data)
 }
 
 /// Drives one request from acceptance to completion.
@@ -83,7 +84,7 @@ async fn outcome_of(
     let answered = async {
         match request {
             Request::ProposeInSession(_, data) => {
-                in_session(context, token, slot, data, deadline, &progress, first).await
+                in_session(context, token, slot, (request.group(), data), deadline, &progress, first).await
             }
             Request::ReserveId { .. } => {
                 attempts(&context.cluster, &ClientCall::Harmless(request), deadline, &progress, first).await
@@ -119,7 +120,7 @@ async fn outcome_of(
     let after = timeout.unwrap_or_default();
     match request {
         Request::ProposeInSession(..) if !progress.has_begun() => {
-            Err(never_sent(&context.cluster, &context.session, after))
+            Err(never_sent(&context.cluster, &context.session, accepted, after))
         }
         _ => Err(overdue(&context.cluster, &progress, committed, request, after)),
     }
@@ -131,7 +132,7 @@ async fn in_session(
     RequestContext { cluster, session, .. }: &RequestContext,
     token: Token,
     held: &mut Option<CommandSlot>,
-    data: &Bytes,
+    (group, data): (Group, &Bytes),
     deadline: Option<Instant>,
     progress: &Progress,
     mut first: Option<FirstSending>,
@@ -144,12 +145,12 @@ async fn in_session(
                 let since = Instant::now();
                 let slot = session.take(cluster, token).await?;
                 if deadline.is_some_and(|deadline| slot.is_too_late(since, deadline)) {
-                    return Err(late_for_window());
+                    return Err(cluster.reject_for_overload());
                 }
                 held.insert(slot)
             }
         };
-        let call = ClientCall::InSession(slot, data);
+        let call = ClientCall::InSession(slot, group, data);
         let result = attempts(cluster, &call, deadline, progress, first.take()).await;
         match result {
             Err(error) if error.code == ErrorCode::SessionExpired && error.committed == Committed::No => {
@@ -167,10 +168,11 @@ async fn in_session(
 
 /// Builds the error for a command that timed out before it was sent, because no session was open yet or no sequence
 /// number was available.
-fn never_sent(cluster: &Cluster, session: &Session, after: Duration) -> Error {
+fn never_sent(cluster: &Cluster, session: &Session, accepted: Instant, after: Duration) -> Error {
     let Some(opening) = session.opening() else {
         let why = match session.holds_back() {
             true => "it must follow a cancelled or timed-out command, and older commands have no reply yet".to_owned(),
+            false if cluster.has_served_since(accepted + after / 2) => return cluster.reject_for_overload(),
             false => format!("the session's window of {WINDOW} commands is full, because the oldest has no reply yet"),
         };
         return Error::not_done(ErrorCode::Timeout, format!("not sent within {after:?}: {why}"));

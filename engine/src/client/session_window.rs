@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::deadlines::for_the_node;
 use crate::core::answer_margin;
-use crate::request::{Attempt, InSession, Token, SESSION_WINDOW};
+use crate::request::{Attempt, Group, InSession, Token, SESSION_WINDOW};
 use crate::sys::locks::lock;
 
 /// The range of sequence numbers that may be in flight. The cluster keeps the outcome of every command in this
@@ -134,9 +134,9 @@ pub(super) struct CommandSlot {
 impl CommandSlot {
     /// Returns the current session fields to send with the command. `retry` means that an earlier attempt has an
     /// unknown outcome, and `deadline` is the caller's.
-    pub(super) fn now(&self, retry: bool, deadline: Option<Instant>) -> InSession {
+    pub(super) fn now(&self, group: Group, retry: bool, deadline: Option<Instant>) -> InSession {
         let left_ms = deadline.and_then(|deadline| u32::try_from(for_the_node(deadline).as_millis()).ok());
-        let attempt = Attempt { retry, caller_timeout_ms: left_ms.map_or(0, |ms| ms.max(1)) };
+        let attempt = Attempt { retry, caller_timeout_ms: left_ms.map_or(0, |ms| ms.max(1)), group };
         let first_open = lock(&self.open.window).first_open();
         InSession { session: self.open.session, sequence: self.sequence, first_open, attempt }
     }

@@ -31,7 +31,7 @@ fn s15_commands_on_a_silent_node_get_an_unknown_outcome_once_it_is_replaced() {
         .await;
         let mut asker = Asker::of(&[&silent.addr], options());
         named(&[&silent, &other], 1, "");
-        asker.client.propose_many((0..20).map(|token| (token, "x".into())).collect(), LONG).unwrap();
+        asker.client.propose_each((0..20).map(|token| (token, "x".into())).collect(), LONG).unwrap();
         until_probed(&other, 12).await;
         assert!(asker.done.is_empty(), "the others still follow this leader");
         is_elected.store(true, Ordering::SeqCst);

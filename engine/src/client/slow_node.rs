@@ -17,8 +17,13 @@ use crate::status::Status;
 use crate::sys::locks::lock;
 use crate::transport::rpc::client::changes_nothing;
 
+fn is_watch(request: &Request) -> bool {
+    matches!(request, Request::Query(query) if query.seen.is_some())
+}
+
 /// Waits until the node at `addr` turns out to be faulty, and requests go to another member.
-pub(super) async fn failed_over(cluster: &Cluster, addr: &str, request: &Request) {
+/// `has_moved` says that this request has already left a node that did not reply.
+pub(super) async fn failed_over(cluster: &Cluster, addr: &str, request: &Request, has_moved: bool) {
     if !needs_machine(request) {
         return passed_over(cluster, addr, request, Reason::NoReply).await;
     }
@@ -33,7 +38,10 @@ pub(super) async fn failed_over(cluster: &Cluster, addr: &str, request: &Request
         let moved = async {
             match known {
                 Condition::Silent => search_until_moved(cluster, addr, request, Reason::Silent).await,
-                Condition::Failing => search_until_moved(cluster, addr, request, Reason::NoReply).await,
+                Condition::Blocked if has_moved && !is_watch(request) => pending().await,
+                Condition::Failing | Condition::Blocked => {
+                    search_until_moved(cluster, addr, request, Reason::NoReply).await
+                }
                 Condition::Unclear if changes_nothing(request) => {
                     passed_over(cluster, addr, request, Reason::NoReply).await
                 }
@@ -72,7 +80,6 @@ pub(super) async fn avoid_unless_working(cluster: Arc<Cluster>, addr: String) {
 
 /// Waits until the node's condition differs from `known`, and returns it.
 async fn changed_from(known: Condition, cluster: &Cluster, addr: &str, request: &Request) -> Condition {
-    let is_watch = matches!(request, Request::Query(query) if query.seen.is_some());
     let mut interval = cluster.timing().check_interval();
     loop {
         let moved = cluster.moved.notified();
@@ -83,7 +90,7 @@ async fn changed_from(known: Condition, cluster: &Cluster, addr: &str, request: 
 
         let is_quiet = timeout(interval, moved).await.is_err();
         // Waiting is normal for a watch, so its checks become rare.
-        let backs_off = is_watch && is_quiet;
+        let backs_off = is_watch(request) && is_quiet;
         interval = if backs_off { longer(interval) } else { cluster.timing().check_interval() };
     }
 }
@@ -126,8 +133,8 @@ async fn observe(cluster: &Cluster, addr: &str) -> Observation {
     let mut observation = Observation { node: None, others: Vec::new(), has_served };
     for (from, status) in &statuses {
         let leader = statuses.iter().map(|(_, it)| it).find(|it| Some(it.node_id) == status.leader_id);
-        let is_blocked = cluster.health(from, |health| health.is_blocked);
-        let report = Report::new(status, leader, is_blocked, timing);
+        let announced = cluster.health(from, |health| health.announced);
+        let report = Report::new(status, leader, announced, timing);
         if from == addr {
             observation.node = Some(report);
         } else {

@@ -119,3 +119,20 @@ fn later_queries_leave_an_overloaded_node() {
         assert_eq!(queries_to(&other), 1);
     });
 }
+
+#[test]
+fn a_command_leaves_a_node_that_cannot_forward_it() {
+    in_runtime(async {
+        let stuck =
+            healthy(Some(false), |request| (*request == Request::OpenSession).then_some(Ok(Reply::Session(1)))).await;
+        let addrs = vec![stuck.addr.clone()];
+        stuck.transport.set_members(MembersWire { addrs, forwarding: Some(false), ..MembersWire::default() });
+        let other = healthy(Some(false), |request| match request {
+            Request::OpenSession => Some(Ok(Reply::Session(1))),
+            _ => applied(2),
+        })
+        .await;
+        let mut asker = Asker::of(&[&stuck.addr, &other.addr], ClientOptions { session: true, ..options() });
+        assert_eq!(Some(asker.ask(propose(), LONG).await), applied(2));
+    });
+}

@@ -4,7 +4,7 @@ use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use tokio::time::{sleep, Instant};
+use tokio::time::{sleep_until, Instant};
 
 use super::cluster::Cluster;
 use super::search::{answers, asked_who_leads, first};
@@ -19,12 +19,14 @@ pub(super) async fn hedged(cluster: &Cluster, addr: &str, request: &Request) -> 
     if !matches!(request, Request::Query(query) if query.seen.is_none()) {
         return None;
     }
+    let mut quiet_since = Instant::now();
     let other = loop {
-        let served_at = cluster.health(addr, |health| health.served_at);
-        sleep(HEDGE_DELAY).await;
-        if cluster.health(addr, |health| health.served_at) != served_at {
+        sleep_until(quiet_since + HEDGE_DELAY).await;
+        if let Some(served_at) = cluster.health(addr, |health| health.served_at).filter(|at| *at > quiet_since) {
+            quiet_since = served_at;
             continue;
         }
+        quiet_since = Instant::now();
         if let Some(other) = alternative_to_follower(cluster, addr).await {
             break other;
         }
@@ -38,11 +40,12 @@ pub(super) async fn hedged(cluster: &Cluster, addr: &str, request: &Request) -> 
     Some(reply)
 }
 
-/// Returns a member that reports a leader other than `addr`.
+/// Returns a member that is not blocked, and reports a leader other than `addr`.
 async fn alternative_to_follower(cluster: &Cluster, addr: &str) -> Option<String> {
     let asked = cluster.others(addr, &Request::Read).into_iter().map(|other| async move {
         let leader = asked_who_leads(cluster, &other).await??;
-        (leader != addr).then_some(other)
+        let is_blocked = cluster.health(&other, |health| health.announced.is_blocked) == Some(true);
+        (leader != addr && !is_blocked).then_some(other)
     });
     first(asked).await
 }

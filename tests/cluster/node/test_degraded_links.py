@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftify_ffi import Raft, RaftConfig, RaftError
+from raftify_ffi import Raft, RaftConfig, RaftError, RaftServiceClient
 from raftify_ffi._util.cancel_scope import cancel_all
 from support.harness import free_addrs, quick_config, wait_settled
 from support.polling import until
@@ -74,3 +74,27 @@ async def test_a_large_entry_on_a_slow_link_keeps_its_leader(tmp_path: Path) -> 
         term = leader.status.term
         await leader.propose(b"large=" + FILLER * 9000)
         assert (leader.status.is_leader, leader.status.term) == (True, term)
+
+
+async def test_a_clients_command_leaves_a_follower_whose_forward_is_dropped(tmp_path: Path) -> None:
+    pieces = []
+
+    async def drop_forward(size: int) -> None:
+        pieces.append(size)
+        if len(pieces) == 2:  # the first is the client's call
+            await asyncio.Future()
+
+    async def keep_writing(raft: Raft) -> None:
+        while True:
+            await raft.propose(b"other=1")
+
+    async with (
+        nodes_behind_proxies(tmp_path, drop_forward) as (leader, follower, _),
+        RaftServiceClient.connect(follower.addr, session=True) as client,
+    ):
+        writes = asyncio.create_task(keep_writing(leader))
+        try:
+            # The follower itself waits for five election timeouts.
+            assert await client.propose(b"large=" + FILLER, timeout=4.5) == b""
+        finally:
+            await cancel_all([writes])

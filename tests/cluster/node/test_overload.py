@@ -6,23 +6,23 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from raftify_ffi import Overloaded, RaftError, RaftServiceClient, RaftTimeout, Replicated, command, kit
+from raftify_ffi import Overloaded, OverloadTimeout, RaftError, RaftServiceClient, RaftTimeout, Replicated, command, kit
+from raftify_ffi._bridge.proposals import _failure_of
 from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._calls.calls import Path as PartPath
 from raftify_ffi._util.cancel_scope import cancel_all
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit._common.part import PartProxy
-from support.harness import LoopCluster
+from support.harness import LoopCluster, one_node
+from support.plugins.deadlines import times_out
 from support.polling import TIMEOUT, until
 from support.running.cli_runner import raftify_cli
 
 COST_S = 0.01
-#: A burst of this many commands needs several times this deadline.
-BURST = 800
-DEADLINE_S = 2.0
 
 
 class Shop(Replicated):
@@ -51,6 +51,10 @@ class Numbers:
         self.numbers.append(int(command))
         return b""
 
+    def query(self, query: bytes) -> bytes:
+        time.sleep(COST_S)
+        return b""
+
     def snapshot(self) -> bytes:
         return b" ".join(b"%d" % number for number in self.numbers)
 
@@ -58,8 +62,19 @@ class Numbers:
         self.numbers = [int(word) for word in data.split()]
 
 
-async def burst(send: Callable[[int], Awaitable[object]], count: int = BURST) -> list[object]:
+async def burst(send: Callable[[int], Awaitable[object]], count: int) -> list[object]:
     return await asyncio.gather(*map(send, range(count)), return_exceptions=True)
+
+
+async def overloading_burst(send: Callable[[int, float], Awaitable[object]], per_second: int) -> list[object]:
+    """Sends longer bursts until one is rejected in part, which a pause of the machine can prevent."""
+    outcomes: list[object] = []
+    for seconds in (1, 2, 4, 8):
+        numbers = range(len(outcomes), len(outcomes) + seconds * per_second)
+        outcomes += await asyncio.gather(*(send(number, seconds) for number in numbers), return_exceptions=True)
+        if any(isinstance(outcome, Overloaded) for outcome in outcomes):
+            break
+    return outcomes
 
 
 def check_outcomes(outcomes: list[object], applied: list[int]) -> None:
@@ -80,32 +95,71 @@ async def test_the_excess_of_a_burst_is_rejected_and_never_applied(tmp_path: Pat
         async with RaftServiceClient.connect(leader.addr) as client:
             sender = {"leader": leader, "follower": cluster.followers[0].raft, "client": client}[route]
             await sender.propose(b"-1", timeout=TIMEOUT)
-            outcomes = await burst(lambda number: sender.propose(b"%d" % number, timeout=DEADLINE_S))
+            outcomes = await overloading_burst(
+                lambda number, timeout: sender.propose(b"%d" % number, timeout=timeout), 400
+            )
             await sender.propose(b"-1", timeout=TIMEOUT)
 
         check_outcomes(outcomes, await leader.read(lambda store: store.numbers))
 
 
-async def test_propose_many_is_admitted_whole(tmp_path: Path) -> None:
-    async with LoopCluster(Numbers, tmp_path) as cluster:
-        raft = cluster.followers[0].raft
-        outcomes = await burst(lambda number: raft.propose_many([b"%d" % number] * 7, timeout=DEADLINE_S), 100)
-        await raft.propose(b"-1", timeout=TIMEOUT)
+@pytest.mark.parametrize("route", ["follower", "client", "session"])
+async def test_propose_many_is_admitted_whole(tmp_path: Path, route: str) -> None:
+    async with LoopCluster(Numbers, tmp_path, nodes=3 if route == "follower" else 1) as cluster:
+        raft = (cluster.followers or [cluster.leader])[0].raft
+        async with RaftServiceClient.connect(raft.addr, session=route == "session") as client:
+            sender = raft if route == "follower" else client
+            batches = []
 
-        applied = await raft.read(lambda store: store.numbers)
-        check_outcomes(outcomes, applied)
-        assert {applied.count(number) for number in range(100)} == {0, 7}
+            async def send(number: int, timeout: float) -> None:
+                outcomes = await sender.propose_many([b"%d" % number] * 19, timeout=timeout, return_exceptions=True)
+                batches.append(set(map(type, outcomes)))
+                if batches[-1] != {bytes}:
+                    raise _failure_of(outcomes)
+
+            await sender.propose(b"-1", timeout=TIMEOUT)
+            outcomes = await overloading_burst(send, 12)
+            await sender.propose(b"-1", timeout=TIMEOUT)
+
+        check_outcomes(outcomes, await raft.read(lambda store: store.numbers))
+        assert {bytes, OverloadTimeout} not in batches
 
 
-async def test_a_partly_applied_batch_of_a_client_is_not_reported_as_rejected(tmp_path: Path) -> None:
+async def test_the_excess_of_sql_writes_is_rejected_and_never_applied(tmp_path: Path) -> None:
+    def add_work(connection: Any) -> None:
+        connection.create_function("work", 0, lambda: time.sleep(4 * COST_S))
+
+    async with one_node(tmp_path, kit.SqliteStore(tmp_path / "data.db", on_connect=add_work)) as raft:
+        database = kit.Database(raft)
+        await database.execute("CREATE TABLE t (number, work)", timeout=TIMEOUT)
+
+        def insert(number: int, timeout: float) -> Awaitable[object]:
+            # One `Database` would send all statements as one command.
+            return kit.Database(raft).execute("INSERT INTO t VALUES (?, work())", [number], timeout=timeout)
+
+        outcomes = await overloading_burst(insert, 100)
+        await insert(-1, TIMEOUT)
+        check_outcomes(outcomes, [row[0] for row in await database.query("SELECT number FROM t")])
+        await until(lambda: raft.status.overload_timeouts)
+
+
+async def test_the_status_counts_commands_that_never_leave_their_client(tmp_path: Path) -> None:
     async with (
-        LoopCluster(Numbers, tmp_path, nodes=1) as cluster,
-        RaftServiceClient.connect(cluster.leader.raft.addr) as client,
+        one_node(tmp_path, Numbers()) as raft,
+        RaftServiceClient.connect(raft.addr, session=True) as client,
     ):
-        await client.propose(b"-1", timeout=TIMEOUT)
-        with pytest.raises(RaftTimeout) as raised:
-            await client.propose_many([b"1"] * BURST, timeout=DEADLINE_S)
-        assert raised.value.committed is not False
+        # These fill the session's window.
+        patient = [asyncio.ensure_future(client.propose(b"1", timeout=None)) for _ in range(4000)]
+        await patient[0]
+        await times_out(lambda timeout: client.propose(b"2", timeout=timeout), RaftTimeout, "is overloaded", first=0.5)
+        await until(lambda: raft.status.overload_timeouts)
+        await cancel_all(patient)
+
+
+async def test_the_status_counts_rejected_queries(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Numbers()) as raft:
+        await overloading_burst(lambda _, timeout: raft.query(b"", timeout=timeout), 300)
+        await until(lambda: raft.status.overload_timeouts)
 
 
 async def test_another_client_and_the_importers_own_renewals_pass_an_import(tmp_path: Path) -> None:

@@ -99,6 +99,39 @@ async def test_calls_that_cannot_be_handed_down_end_and_leave_nothing_behind(
         assert await raft.propose_many([b"9"]) == [b"9"]
 
 
+async def test_ctrl_c_during_a_flush_leaves_no_call_unanswered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    submit = Outbox._submit
+
+    def interrupt(outbox: Outbox, tokens: range, commands: list[bytes], timeout_ms: int, *, can_split: bool) -> bool:
+        if commands == [b"2"]:
+            raise KeyboardInterrupt
+        return submit(outbox, tokens, commands, timeout_ms, can_split=can_split)
+
+    monkeypatch.setattr(Outbox, "_submit", interrupt)
+    async with one_node(tmp_path, Listing()) as raft:
+        outbox, _ = await raft._caller.open_outbox(in_session=False, timeout=None)
+        futures: list[asyncio.Future[Any]] = [outbox.put_all([data], 60_000).future for data in (b"1", b"2", b"3")]
+        futures.append(outbox.put(b"4", 70_000))
+        with pytest.raises(KeyboardInterrupt):
+            outbox.flush()
+
+        await until(lambda: all(future.done() for future in futures))
+        assert futures[0].result() == [b"1"]
+        assert [type(future.exception()) for future in futures[1:]] == [KeyboardInterrupt] * 3
+
+
+async def test_a_partly_applied_batch_is_not_reported_as_rejected(tmp_path: Path) -> None:
+    async with (
+        one_node(tmp_path, Listing(), max_proposal_size=1000) as raft,
+        RaftServiceClient.connect(raft.addr) as client,
+    ):
+        for second, committed in [(b"small", None), (b"x" * 1001, False)]:
+            with pytest.raises(ProposalTooLarge) as raised:
+                await client.propose_many([b"x" * 1001, second], timeout=TIMEOUT)
+            assert raised.value.committed is committed
+        assert raft.store.commands == [b"small"]
+
+
 async def test_commands_of_adjacent_calls_end_with_their_own_call(tmp_path: Path) -> None:
     store = Listing()
     async with one_node(tmp_path, store) as raft:

@@ -6,15 +6,16 @@ use super::backlog::{Caller, Traffic};
 use super::estimates::Work;
 use super::AdmissionControl;
 use crate::clock::Micros;
+use crate::types::request::{Group, NO_GROUP};
 
 /// The next slice is admitted once less than this many are unapplied.
 const REFILL_SLICES: f64 = 1.4;
 /// New commands may cost far more than earlier ones. So only this many may be unapplied, plus [`RAMP_FACTOR`] for each
-/// one that was just applied. This holds for each caller, and for all together.
+/// one that was just in flight and applied. This holds for each caller, and for all together.
 const FIRST_BURST_COMMANDS: f64 = 16.0;
 const RAMP_FACTOR: f64 = 4.0;
-/// A command is exempt from that if its timeout is shorter than this many commits, which the ramp could use up.
-const RAMP_COMMITS: u64 = 8;
+/// A command is exempt from that if its timeout is shorter than this many batches, which the ramp could use up.
+const RAMP_BATCHES: u64 = 8;
 /// An admitted command must meet its deadline even if the work takes this much longer than estimated.
 const SAFETY_FACTOR: f64 = 1.5;
 /// Renewals go first until their recent work reaches this, which is about half of the capacity.
@@ -29,8 +30,7 @@ pub(crate) struct Candidate {
     /// The time that it had when it reached the leader, and the time that it has left.
     pub timeout: Option<Micros>,
     pub time_left: Option<Micros>,
-    /// Whether it must be admitted together with the caller's previous command.
-    pub joins_previous: bool,
+    pub group: Group,
     /// Whether its result comes from another node's state machine.
     pub is_forwarded: bool,
 }
@@ -46,6 +46,8 @@ pub(crate) enum Decision {
 /// A caller's place in the order of turns. The least goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Turn {
+    /// The rest of a group that already has a decision.
+    RestOfGroup,
     Renewals,
     Light,
     /// The caller's recent work, in steps.
@@ -56,6 +58,8 @@ struct CallerRoom {
     cost: Work,
     usage: Work,
     ramp_room: f64,
+    /// The group of the last command that has taken room.
+    group: Group,
 }
 
 /// The room in the log at one moment. Taking from it records nothing, because a command may still be rejected.
@@ -112,7 +116,7 @@ impl AdmissionControl {
             return f64::INFINITY;
         }
         let Some(traffic) = traffic else { return FIRST_BURST_COMMANDS };
-        let applied = traffic.applied_count.get(self.now, self.ramp_period());
+        let applied = traffic.proven_count(self.now, self.ramp_period());
         FIRST_BURST_COMMANDS + RAMP_FACTOR * applied - traffic.unapplied_count as f64
     }
 }
@@ -144,6 +148,7 @@ impl Allowance<'_> {
             let cost = room.cost;
             room.usage += cost;
             room.ramp_room -= 1.0;
+            room.group = command.group;
 
             self.ahead += cost;
             self.work_room -= cost;
@@ -153,23 +158,37 @@ impl Allowance<'_> {
         decision
     }
 
-    fn decide(
-        &mut self,
-        Candidate { caller, timeout, time_left, joins_previous, is_forwarded }: Candidate,
-    ) -> Decision {
-        if joins_previous || self.is_unlimited() || (caller == Caller::Renewals && self.turn(caller) == Turn::Renewals)
-        {
+    /// The time that a caller's next command may need from now, with a margin.
+    fn time_needed(&mut self, caller: Caller) -> Work {
+        let work = self.ahead + self.room_of(caller).cost;
+        self.control.backlog.commit_latency.get() as Work + SAFETY_FACTOR * work
+    }
+
+    /// Whether the work ahead of a command may make it miss its deadline. It then loses nothing by waiting in the queue,
+    /// where it can still fail as not committed.
+    pub fn may_be_late(&mut self, command: Candidate) -> bool {
+        self.ahead > 0.0 && command.time_left.is_some_and(|left| self.time_needed(command.caller) > left as Work)
+    }
+
+    fn decide(&mut self, command: Candidate) -> Decision {
+        let Candidate { caller, timeout, time_left, group, is_forwarded } = command;
+        if group != NO_GROUP && self.room_of(caller).group == group {
             return Decision::Admit;
         }
-        let CallerRoom { cost, ramp_room, .. } = *self.room_of(caller);
-        let latency = self.control.backlog.commit_latency.get();
+        if let Some(decision) = self.control.groups.decision(caller, group) {
+            // The queue fails the rest of a rejected group.
+            return if decision.is_ok() { Decision::Admit } else { Decision::CallerWaits };
+        }
+        if self.is_unlimited() || (caller == Caller::Renewals && self.turn(caller) == Turn::Renewals) {
+            return Decision::Admit;
+        }
 
-        // Such a command loses nothing by waiting here, where it can still fail as not committed.
-        let needed = latency as Work + SAFETY_FACTOR * (self.ahead + cost);
-        let may_be_late = self.ahead > 0.0 && time_left.is_some_and(|left| needed > left as Work);
+        let ramp_room = self.room_of(caller).ramp_room;
+        let may_be_late = self.may_be_late(command);
         let catch_up = if is_forwarded || self.control.is_leader_slow { 0.0 } else { self.control.excused_work };
-        let awaits_catch_up = catch_up > 0.0 && time_left.is_some_and(|left| needed + catch_up > left as Work);
-        let ramps = timeout.is_none_or(|timeout| timeout >= latency.saturating_mul(RAMP_COMMITS));
+        let awaits_catch_up =
+            catch_up > 0.0 && time_left.is_some_and(|left| self.time_needed(caller) + catch_up > left as Work);
+        let ramps = timeout.is_none_or(|timeout| timeout >= self.control.batch_delay().saturating_mul(RAMP_BATCHES));
 
         if self.is_used_up() || may_be_late || (ramps && self.ramp_room <= 0.0) {
             Decision::AllWait
@@ -186,6 +205,7 @@ impl Allowance<'_> {
             cost: control.backlog.cost(caller),
             usage: control.backlog.usage(control.now, caller),
             ramp_room: control.ramp_room(control.backlog.traffic(caller)),
+            group: NO_GROUP,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::estimates::{MeanCost, RecentSum, UsualDuration, Work};
+use super::estimates::{MeanCost, RecentMax, RecentSum, UsualDuration, Work};
 use crate::clock::Micros;
 use crate::types::cluster::NodeId;
 
@@ -10,6 +10,8 @@ use crate::types::cluster::NodeId;
 const FIRST_COST: Work = 1000.0;
 /// A caller's turn depends on its work in the last one to two of these periods.
 const USAGE_PERIOD_US: Micros = 2_000_000;
+/// The depth is only tracked for the logged commands of one caller.
+const ANY_DEPTH: u64 = u64::MAX;
 /// How often idle callers are forgotten.
 const CLEANUP_INTERVAL_US: Micros = 30_000_000;
 
@@ -32,7 +34,9 @@ pub(super) struct Traffic {
     pub cost: MeanCost,
     usage: RecentSum,
     pub unapplied_count: u64,
-    pub applied_count: RecentSum,
+    applied_count: RecentSum,
+    /// The most commands that were unapplied when one of those was logged, including itself.
+    depth: RecentMax,
 }
 
 impl Traffic {
@@ -40,12 +44,18 @@ impl Traffic {
         self.usage.get(now, USAGE_PERIOD_US)
     }
 
+    /// How many commands were just in flight together and applied. Many sequential calls say little about a burst.
+    pub fn proven_count(&self, now: Micros, period: Micros) -> f64 {
+        self.applied_count.get(now, period).min(self.depth.get(now, period))
+    }
+
     fn logged(&mut self, now: Micros, count: u64, work: Work) {
         self.unapplied_count = self.unapplied_count.saturating_add(count);
         self.usage.add(now, USAGE_PERIOD_US, work);
     }
 
-    fn applied(&mut self, now: Micros, period: Micros, count: u64, work: Option<Work>) {
+    fn applied(&mut self, now: Micros, period: Micros, count: u64, depth: u64, work: Option<Work>) {
+        self.depth.add(now, period, depth as f64);
         self.unapplied_count = self.unapplied_count.saturating_sub(count);
         self.applied_count.add(now, period, count as f64);
         if let Some(work) = work {
@@ -61,6 +71,8 @@ struct Run {
     first_index: u64,
     count: u64,
     cost: Work,
+    /// The caller's unapplied commands before the first entry, when that was logged.
+    ahead: u64,
 }
 
 impl Run {
@@ -116,7 +128,8 @@ impl Backlog {
         let mut commands = commands.peekable();
         let mut append = Append { last_index: 0, at: now, work: 0.0 };
         while let Some((first_index, caller)) = commands.next() {
-            let mut run = Run { caller, first_index, count: 1, cost: self.cost(caller) };
+            let ahead = self.traffic(caller).map_or(0, |traffic| traffic.unapplied_count);
+            let mut run = Run { caller, first_index, count: 1, cost: self.cost(caller), ahead };
             while commands.next_if_eq(&(first_index.saturating_add(run.count), caller)).is_some() {
                 run.count = run.count.saturating_add(1);
             }
@@ -139,7 +152,7 @@ impl Backlog {
     pub fn answered(&mut self, now: Micros, period: Micros, caller: Caller, work: Work) {
         for traffic in [self.callers.entry(caller).or_default(), &mut self.total] {
             traffic.logged(now, 1, work);
-            traffic.applied(now, period, 1, Some(work));
+            traffic.applied(now, period, 1, ANY_DEPTH, Some(work));
         }
         self.forget_idle_callers(now);
     }
@@ -172,9 +185,10 @@ impl Backlog {
                 let explained = measured.min(2.0 * estimated);
                 explained * run.work() / estimated + (measured - explained) * run.count as Work / count as Work
             });
-            self.callers.entry(run.caller).or_default().applied(now, period, run.count, share);
+            let depth = run.ahead.saturating_add(run.count);
+            self.callers.entry(run.caller).or_default().applied(now, period, run.count, depth, share);
         }
-        self.total.applied(now, period, count, measured);
+        self.total.applied(now, period, count, ANY_DEPTH, measured);
         self.unapplied_work = if self.unapplied.is_empty() { 0.0 } else { self.unapplied_work - estimated };
         self.forget_idle_callers(now);
         estimated
@@ -187,6 +201,7 @@ impl Backlog {
             taken.push(Run { count, ..*run });
 
             run.first_index = run.first_index.saturating_add(count);
+            run.ahead = run.ahead.saturating_add(count);
             run.count = run.count.saturating_sub(count);
             if run.count == 0 {
                 self.unapplied.pop_front();

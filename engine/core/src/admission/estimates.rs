@@ -9,6 +9,9 @@ pub(crate) type Work = f64;
 const COST_PERIOD_US: Micros = 500_000;
 /// The least cost of a command, since a clock may not advance during a batch.
 const MIN_COST: Work = 0.01;
+/// A batch refutes the mean if it was expected to take this long, and was faster by that factor.
+const MIN_REFUTING_WORK: Work = 50_000.0;
+const REFUTING_FACTOR: f64 = 8.0;
 
 /// The sum of the values of the last one to two periods.
 #[derive(Clone, Copy, Default)]
@@ -38,6 +41,22 @@ impl RecentSum {
     }
 }
 
+/// The largest value of the last one to two periods.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RecentMax(RecentSum);
+
+impl RecentMax {
+    pub fn add(&mut self, now: Micros, period: Micros, value: f64) {
+        self.0 = self.0.at(now, period);
+        self.0.current = self.0.current.max(value);
+    }
+
+    pub fn get(self, now: Micros, period: Micros) -> f64 {
+        let periods = self.0.at(now, period);
+        periods.current.max(periods.previous)
+    }
+}
+
 /// The mean cost of recent commands. It keeps its value while there are none.
 #[derive(Default)]
 pub(super) struct MeanCost {
@@ -48,6 +67,13 @@ pub(super) struct MeanCost {
 
 impl MeanCost {
     pub fn add(&mut self, now: Micros, work: Work, count: u64) {
+        // Each such batch halves the mean, so cheap commands soon stop paying for earlier costly ones.
+        let expected = self.mean.unwrap_or(0.0) * count as Work;
+        if expected >= MIN_REFUTING_WORK && work * REFUTING_FACTOR < expected {
+            self.work.current /= 2.0;
+            self.work.previous /= 2.0;
+        }
+
         self.work.add(now, COST_PERIOD_US, work);
         self.count.add(now, COST_PERIOD_US, count as f64);
 

@@ -13,6 +13,8 @@ use crate::peers::table::PeerTable;
 const SLOW_FACTOR: f64 = 3.0;
 /// How long that takes, and for how long a majority that has fallen behind sets the pace.
 const STEADY_US: Micros = 2_000_000;
+/// Costs within this factor count as equal.
+const SIMILAR_FACTOR: f64 = 1.5;
 
 /// How far a state machine has got, and the mean cost of its commands.
 #[derive(Clone, Copy, Default)]
@@ -65,6 +67,11 @@ impl Majority {
         let lag = own.index.saturating_sub(pace.index) as Work * pace.cost;
         if self.is_behind(now) && pace.cost > own.cost && lag >= SLICE_US as Work {
             self.behind_until = now.saturating_add(STEADY_US);
+        }
+
+        // Voters that have caught up and are no slower only seemed behind, because they report whole batches.
+        if pace.index >= own.index && pace.cost <= SIMILAR_FACTOR * own.cost {
+            self.behind_until = 0;
         }
 
         let (due_index, due_at) = self.due;

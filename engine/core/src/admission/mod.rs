@@ -14,6 +14,7 @@ mod allowance;
 mod backlog;
 mod estimates;
 mod fixed_cost;
+mod groups;
 mod majority;
 mod meter;
 
@@ -21,11 +22,13 @@ use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
+use crate::types::request::Group;
 pub(crate) use allowance::{Allowance, Candidate, Decision, Turn};
 use backlog::Backlog;
 pub(crate) use backlog::Caller;
 use estimates::Work;
 use fixed_cost::FixedCost;
+use groups::Groups;
 use majority::{Majority, Pace};
 use meter::{stall_limit, MachineMeter, Sample};
 
@@ -48,7 +51,7 @@ const OVERLOAD_STATUS_US: Micros = 5_000_000;
 /// The start of a command's wait on the leader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrival {
-    at: Micros,
+    pub at: Micros,
     load_time: Micros,
     pub timeout: Option<Micros>,
 }
@@ -57,6 +60,18 @@ impl Arrival {
     /// When the caller gives up.
     pub fn deadline(&self) -> Option<Micros> {
         self.timeout.map(|timeout| self.at.saturating_add(timeout))
+    }
+
+    /// When three quarters of the caller's timeout are over, of which a client keeps up to a tenth for itself. A lone
+    /// burst that ends by then must succeed.
+    pub fn burst_deadline(&self) -> Micros {
+        self.timeout.map_or(Micros::MAX, |timeout| self.at.saturating_add((timeout / 6).saturating_mul(5)))
+    }
+
+    /// Whether this command can wait for clearly longer than `other`, and so belongs to another burst.
+    pub fn outlasts(&self, other: Arrival) -> bool {
+        let Some((deadline, timeout)) = other.deadline().zip(other.timeout) else { return false };
+        self.deadline().is_none_or(|own| own > deadline.saturating_add(timeout / 4))
     }
 }
 
@@ -82,6 +97,7 @@ impl OverloadStatus {
 pub(crate) struct AdmissionControl {
     pub meter: MachineMeter,
     pub status: OverloadStatus,
+    pub groups: Groups,
     backlog: Backlog,
     majority: Majority,
     /// The time of the last observation.
@@ -161,8 +177,12 @@ impl AdmissionControl {
     }
 
     /// Records the commands of one append, with their indexes.
-    pub fn logged(&mut self, now: Micros, commands: impl Iterator<Item = (u64, Caller)>) {
+    pub fn logged(&mut self, now: Micros, commands: impl Iterator<Item = (u64, Caller, Group)>) {
         let is_probe = self.wants_probe();
+        let commands = commands.map(|(index, caller, group)| {
+            self.groups.record(caller, group, Ok(()));
+            (index, caller)
+        });
         self.backlog.logged(now, commands);
         if is_probe && self.backlog.has_uncommitted() {
             self.fixed_cost.probe_sent(now, self.backlog.commit_latency.get());
@@ -220,21 +240,21 @@ impl AdmissionControl {
         self.load_time.saturating_sub(arrival.load_time) > self.now.saturating_sub(arrival.at) / 3
     }
 
-    /// Whether `count` commands have waited for so long that they would probably not finish by `end`. Without this, a
-    /// queue that is never empty would start each command just before its deadline.
-    pub fn is_too_late(&self, caller: Caller, count: usize, arrival: Arrival, end: Micros) -> bool {
-        let Some(timeout) = arrival.timeout else { return false };
+    /// Whether a command has spent over half of its time until `end` behind other commands.
+    pub fn has_waited_long(&self, arrival: Arrival, end: Micros) -> bool {
+        self.now.saturating_sub(arrival.at) > end.saturating_sub(self.now) && self.has_waited_for_load(arrival)
+    }
+
+    /// Whether `count` commands would probably not finish by `end`. Without this, a queue that is never empty would
+    /// start each command just before its deadline.
+    pub fn lacks_time(&self, caller: Caller, count: usize, arrival: Arrival, end: Micros) -> bool {
         let work = (self.backlog.cost(caller) * count as Work).max(self.fixed_cost.single_duration() as Work);
         let duration = work + self.backlog.commit_latency.get() as Work;
 
-        // The reserve leaves room for a whole batch. It spares a burst that needs three quarters of its caller's
-        // timeout, of which a client keeps up to a tenth for itself.
-        let spare = end.saturating_sub(arrival.at) as Work - timeout as Work * 0.75 / 0.9;
-        let reserve = spare.min(MIN_RESERVE.max(2.0 * duration)).max(0.0);
-
-        let left = end.saturating_sub(self.now);
-        let has_waited = self.now.saturating_sub(arrival.at) > left && self.has_waited_for_load(arrival);
-        has_waited && 1.25 * duration + reserve > left as Work
+        // The reserve leaves room for a whole batch.
+        let spare = end.saturating_sub(arrival.burst_deadline()) as Work;
+        let reserve = spare.min(MIN_RESERVE.max(2.0 * duration));
+        1.25 * duration + reserve > end.saturating_sub(self.now) as Work
     }
 
     /// The work that is admitted at a time. It exceeds the fixed delays of a batch, or batches could never grow.
@@ -245,8 +265,12 @@ impl AdmissionControl {
 
     /// For how long an applied command counts towards the ramp.
     fn ramp_period(&self) -> Micros {
-        let delays = self.backlog.commit_latency.get().saturating_add(self.fixed_cost.single_duration());
-        self.slice().saturating_add(delays)
+        self.slice().saturating_add(self.batch_delay())
+    }
+
+    /// The usual time to commit and apply one command.
+    fn batch_delay(&self) -> Micros {
+        self.backlog.commit_latency.get().saturating_add(self.fixed_cost.single_duration())
     }
 
     /// The time within which a voter that keeps up applies an entry and reports it.

@@ -16,8 +16,13 @@ impl Core {
     }
 
     pub(super) fn count_overload_timeouts(&mut self) {
-        let status = &mut self.prepare.admission.status;
         let count = self.requests.take_overload_timeouts();
+        self.note_overload_timeouts(count);
+    }
+
+    /// Counts calls that have failed for overload, on this node or in one of its clients.
+    pub fn note_overload_timeouts(&mut self, count: u64) {
+        let status = &mut self.prepare.admission.status;
         if count > 0 {
             status.timeouts = status.timeouts.saturating_add(count);
             status.note_rejection(self.local.now);

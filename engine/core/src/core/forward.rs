@@ -25,6 +25,13 @@ impl Core {
         self.forwards.forward_not_sent(&mut self.requests, number);
     }
 
+    /// Whether the commands that this node accepts are reaching a leader, as far as it can tell.
+    pub fn is_forwarding(&self) -> bool {
+        let leader = self.peers.info(self.consensus.leader_id()).filter(|leader| leader.connected);
+        self.is_leader()
+            || leader.is_some_and(|leader| !self.forwards.is_answer_missing(&self.local, self.term(), leader.at))
+    }
+
     /// Handles proposals from a node that considers this node the leader.
     pub fn receive_forward(&mut self, from: NodeId, forward: Forward) {
         self.peers.note_heard_from(&self.local, from);
@@ -61,7 +68,10 @@ impl Core {
                 Err(error) => Err(error),
             },
             ForwardRoute::Later => Ok(None),
-ForwardRoute::Bypass => { self.prepare.admission.suspend(); self.append_forwarded(from, forward) }
+            ForwardRoute::Bypass => {
+                self.prepare.admission.suspend();
+                self.append_forwarded(from, forward)
+            }
             ForwardRoute::Log => self.append_forwarded(from, forward),
         };
         match outcome {
@@ -128,7 +138,8 @@ ForwardRoute::Bypass => { self.prepare.admission.suspend(); self.append_forwarde
         let count = entries.len() as u64;
         let at = if entries.is_empty() { None } else { self.append(entries) };
         if let Some((first, _)) = at {
-            let command = |(index, proposal)| Some((index, forwarded_candidate(from, proposal)?.caller));
+            let command =
+                |(index, proposal)| forwarded_candidate(from, proposal).map(|it| (index, it.caller, it.group));
             self.prepare.admission.logged(self.local.now, (first..).zip(&forward.proposals).filter_map(command));
             self.commit_coalescer.note_proposer(&self.consensus, from, first.saturating_add(count).saturating_sub(1));
         }

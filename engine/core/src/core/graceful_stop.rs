@@ -17,7 +17,7 @@ impl Core {
 
     /// Begins a graceful stop. Once the request has succeeded, a snapshot covers every command in this node's log.
     pub fn prepare_stop(&mut self, token: Token, timeout: Option<Micros>) {
-        if let Some(error) = self.local.not_serving().or(self.is_stopping().then(|| stopping_error(&self.local))) {
+        if let Some(error) = self.local.not_serving().or(self.is_stopping().then(|| stopping_error(self.local.id))) {
             return self.requests.answer(token, Err(error));
         }
         // The commands that were submitted earlier in this turn still get their chance.
@@ -47,6 +47,7 @@ impl Core {
             return;
         }
         let machine = self.machine_progress();
+        let has_open_commands = !self.is_sealed() && self.requests.has_open_commands(self.consensus.commit_index());
         let Core { stop: Some(stop), local, consensus, peers, transfers, .. } = self else { return };
 
         let hands_over = consensus.is_leader() && majority_stays(local, consensus, peers, false);
@@ -54,10 +55,10 @@ impl Core {
             transfers.before_close(local, consensus, peers, false);
         }
 
-        if let Some((token, result)) = stop.advance(local, consensus, peers, machine) {
+        if let Some((token, result)) = stop.advance(local, consensus, peers, machine, has_open_commands) {
             self.prepare.return_held(&mut self.requests);
             self.deliver_held_answers();
-            self.requests.end_calls_from(0, &stopping_error(&self.local));
+            self.requests.end_calls_from(0, &stopping_error(self.local.id));
             self.requests.answer(token, result.map(|()| Reply::Done));
         }
     }

@@ -29,10 +29,12 @@ impl Core {
         Duration::from_micros(self.transfers.ranking.delays.application_wait())
     }
 
-    /// Whether that wait must be measured even without work, because the leader may soon compare it with its own.
+    /// Whether that wait must be measured even without work. The leader may soon compare it with its own, or clients
+    /// need to hear that a follower has blocked after taking their queries.
     pub fn needs_application_probe(&self) -> bool {
         let leader = self.peers.report(self.consensus.leader_id());
-        leader.is_some_and(|report| report.application_peak_ms > SLOW_DELAY_MS)
+        let is_leader_slow = leader.is_some_and(|report| report.application_peak_ms > SLOW_DELAY_MS);
+        is_leader_slow || (!self.is_leader() && self.queries.is_any_running())
     }
 
     /// Reports that a part of a large message has arrived from `peer` since the last tick.

@@ -107,7 +107,8 @@ impl Core {
                 Some((first, term)) => {
                     let (id, now) = (self.local.id, self.local.now);
                     let command = |(index, request): (u64, &u64)| {
-                        Some((index, self.requests.get(*request)?.candidate(id, now)?.caller))
+                        let command = self.requests.get(*request)?.candidate(id, now)?;
+                        Some((index, command.caller, command.group))
                     };
                     self.prepare.admission.logged(now, (first..).zip(&requests).filter_map(command));
                     for (index, request) in (first..).zip(requests) {

@@ -16,7 +16,7 @@ use crate::types::address;
 use crate::types::budget::Account;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::raft_message::decode_message;
-use crate::types::request::{Reply, Request, Ticket, Timeout, Token};
+use crate::types::request::{group_id, Reply, Request, Ticket, Timeout, Token, NO_GROUP};
 
 /// The maximum duration of a join with the default deadline, while a leader keeps serving this node.
 const MAX_JOIN_US: Micros = 600_000_000;
@@ -47,10 +47,12 @@ impl Core {
             {
                 self.requests.answer(token, self.program.held_back(&self.local).map_or(Ok(Reply::Done), Err));
             }
-            Request::Propose(data) => self.propose(vec![(token, data)], timeout),
+            Request::Propose(data) | Request::ProposeInGroup(_, data) => {
+                self.propose_each(vec![(token, data)], timeout)
+            }
             Request::ProposeInSession(place, data) => {
                 let Core { local, consensus, pipeline, requests, .. } = self;
-                let limits = requests.check_proposal_limits(local, consensus, pipeline, data.len() as u64);
+                let limits = requests.check_proposal_limits(local, consensus, pipeline, token, &data);
                 requests.accept_within_limits(local, limits, token, Operation::InSession(place, data), timeout);
             }
             Request::OpenSession => {
@@ -145,7 +147,7 @@ impl Core {
     /// Returns why this node will not get the newest entries, so that calls must go to another member.
     fn not_following(&self) -> Option<Error> {
         match self.is_stopping() {
-            true => Some(stopping_error(&self.local)),
+            true => Some(stopping_error(self.local.id)),
             false => self.disk.not_serving(&self.local, &self.consensus),
         }
     }
@@ -153,15 +155,17 @@ impl Core {
     /// Like [`Core::submit`], for the client with this account. Clients take turns (S39, admission).
     pub fn submit_for(&mut self, client: &Account, token: Token, request: Request, timeout: Option<Micros>) {
         let number = self.requests.next_number();
+        let source = Source { client: (client.id() as u32).max(1), group: request.group() };
         self.submit(token, request, timeout);
-        self.requests.set_source(number, Source { client: (client.id() as u32).max(1), joins_previous: false });
+        self.requests.set_source(number, source);
     }
 
     /// Submits commands that the leader admits together. Each gets its own completion later.
     pub fn propose(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
-        let second = self.requests.next_number().saturating_add(1);
+        let first = self.requests.next_number();
+        let group = if proposals.len() > 1 { group_id(self.local.start, first) } else { NO_GROUP };
         self.propose_each(proposals, timeout);
-        self.requests.set_source(second, Source { client: 0, joins_previous: true });
+        self.requests.set_source(first, Source { client: 0, group });
     }
 
     /// Submits commands that the leader admits one by one.
@@ -189,7 +193,7 @@ impl Core {
                 continue;
             }
             let limits =
-                self.requests.check_proposal_limits(&self.local, &self.consensus, &self.pipeline, data.len() as u64);
+                self.requests.check_proposal_limits(&self.local, &self.consensus, &self.pipeline, token, &data);
             self.requests.accept_within_limits(&self.local, limits, token, operation(data), timeout);
         }
     }

@@ -58,6 +58,7 @@ impl Core {
         self.tick_requests();
         self.observe_members();
         self.queries.tick(&self.local, &mut self.requests, &mut self.out);
+        self.prepare.reject_held_of_stopping(&self.local, &self.peers);
         for (node, answer) in self.prepare.keepalives(&self.local) {
             self.forwards.answer(&self.local, &mut self.out, node, answer);
         }

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::clock::Micros;
-use crate::test_cores::lone_leader;
+use crate::test_cores::{follower, forwarded, forwarding, leader, let_in, lone_leader};
+use crate::types::budget::Account;
 use crate::types::error::{Committed, Result};
 use crate::types::machine::{MachineAnswer, MachineRequest};
-use crate::types::request::{Attempt, InSession, Reply, Request, Token};
-use crate::{Core, PREPARE_FORMAT};
+use crate::types::request::{Attempt, InSession, Reply, Request, Token, FIRST_INTERNAL_TOKEN};
+use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
+use crate::{Core, PeerMessage, PREPARE_FORMAT};
 
 const COST_US: Micros = 40_000;
 const SECOND: Micros = 1_000_000;
@@ -73,7 +75,7 @@ fn s39_copies_of_a_waiting_or_logged_command_share_one_entry() {
     let before = leader.core.positions().last;
     for copy in 0..4 {
         for sequence in 1..=50 {
-            leader.send(copy * 100 + sequence, sequence, "x", Attempt { retry: copy > 0, caller_timeout_ms: 0 });
+            leader.send(copy * 100 + sequence, sequence, "x", Attempt { retry: copy > 0, ..Attempt::default() });
         }
         leader.run_for(2000 + copy * SECOND / 3);
     }
@@ -88,7 +90,12 @@ fn s39_only_an_entry_makes_the_rejection_of_a_retry_final() {
     for (format, outcome) in [(1, Committed::Unknown), (PREPARE_FORMAT, Committed::No)] {
         let mut leader = Leader::new(format);
         for sequence in 1..=100 {
-            leader.send(sequence, sequence, "x", Attempt { retry: true, caller_timeout_ms: 2000 });
+            leader.send(
+                sequence,
+                sequence,
+                "x",
+                Attempt { retry: true, caller_timeout_ms: 2000, ..Attempt::default() },
+            );
         }
         leader.run_for(2 * SECOND);
         let error = leader.results[&100].clone().unwrap_err();
@@ -148,4 +155,99 @@ fn s39_a_graceful_stop_gives_each_waiting_command_a_definite_outcome() {
 
     assert!(leader.index(50).is_some() && leader.results.len() == 201);
     assert!(leader.results.values().filter_map(|it| it.as_ref().err()).all(|it| it.committed == Committed::No));
+}
+
+#[test]
+fn s39_the_decision_on_a_group_holds_for_its_later_pieces() {
+    let (mut leader, client) = (Leader::new(1), Account::default());
+    let send = |leader: &mut Leader, token, group, timeout| {
+        leader.core.submit_for(&client, token, Request::ProposeInGroup(group, "x".into()), Some(timeout));
+        leader.run_for(2000);
+    };
+    (1..=50).for_each(|token| send(&mut leader, token, 7, 10 * SECOND));
+    send(&mut leader, 51, 8, SECOND);
+    assert_eq!(leader.core.prepare.held.len(), 1);
+
+    leader.run_for(3 * SECOND);
+    send(&mut leader, 52, 8, SECOND);
+    assert!(leader.index(50).is_some());
+    assert!([51, 52].iter().all(|token| leader.results[token].as_ref().unwrap_err().committed == Committed::No));
+}
+
+#[test]
+fn s39_an_application_that_fills_its_node_leaves_room_for_clients_and_renewals() {
+    for setting in [(100_000, 1 << 20, 1000), (1 << 20, 100_000, 1000), (1 << 20, 1 << 20, 100)] {
+        let mut leader = Leader::new(1);
+        let config = &mut leader.core.local.config;
+        config.set("renewal_prefixes", "72").unwrap();
+        (config.max_pending_bytes, config.max_uncommitted_size, config.max_pending_proposals) = setting;
+
+        leader.core.propose_each((1..=200).map(|token| (token, vec![0; 1000].into())).collect(), None);
+        leader.core.submit(201, Request::Propose("renew".into()), None);
+        leader.send(FIRST_INTERNAL_TOKEN, 1, "light", Attempt::default());
+        leader.run_for(2 * SECOND);
+        assert!(leader.results[&101].is_err(), "{setting:?}");
+        assert!(leader.index(201).is_some() && leader.index(FIRST_INTERNAL_TOKEN).is_some(), "{setting:?}");
+    }
+}
+
+/// Returns a forward to [`leader`] with one command for each client and size.
+fn forward(commands: impl IntoIterator<Item = (u32, usize)>) -> Forward {
+    let proposal = |(sequence, (client, size))| ForwardedProposal {
+        sequence,
+        client,
+        data: vec![0; size].into(),
+        ..ForwardedProposal::default()
+    };
+    Forward { term: 3, start: 20, number: 1, to_start: 7, proposals: (1..).zip(commands).map(proposal).collect() }
+}
+
+#[test]
+fn s39_a_full_queue_rejects_only_the_heavy_caller_of_a_forward() {
+    let mut core = leader(3, true);
+    core.local.config.max_uncommitted_size = 1000;
+    let commands = forward([(1, 1000), (2, 20), (1, 20), (3, 20)]);
+    core.prepare.hold_forward(&core.local, &core.requests, 2, commands).unwrap();
+
+    let rejected: Vec<_> = core.prepare.take_outbox().iter().map(|(waiter, _)| waiter.origin.sequence).collect();
+    assert_eq!((rejected, core.prepare.held.len()), (vec![3], 3));
+}
+
+#[test]
+fn s39_a_follower_of_an_older_release_does_not_take_all_the_room() {
+    let mut core = leader(3, true);
+    core.receive_forward(2, forward([(0, 1); 500]));
+    core.submit(1, Request::Propose("x".into()), None);
+    let is_taken = |body: &PeerMessage| matches!(body, PeerMessage::ForwardAnswer(answer) if answer.taken);
+    assert!(core.poll().messages.iter().any(|message| is_taken(&message.body)));
+    assert_eq!(core.positions().last, 10 + 501);
+}
+
+#[test]
+fn s39_returned_commands_are_forwarded_again_in_the_order_of_their_calls() {
+    let mut core = follower();
+    let_in(&mut core, 20);
+    for (token, data) in [(1, "first"), (2, "second")] {
+        core.submit(token, Request::Propose(data.into()), None);
+        forwarded(&mut core);
+    }
+    for number in [2, 1] {
+        core.receive_forward_answer(2, ForwardAnswer { start: 7, number, ..ForwardAnswer::default() });
+    }
+    core.tick();
+    let again: Vec<_> = forwarded(&mut core).remove(0).proposals.into_iter().map(|proposal| proposal.data).collect();
+    assert_eq!(again, ["first", "second"]);
+}
+
+#[test]
+fn s39_a_forward_counts_as_lost_once_the_leader_sends_only_other_messages() {
+    let mut core = forwarding(1);
+    core.connected(2, true);
+    core.begin_turn(SECOND / 2, 1);
+    assert!(core.is_forwarding(), "the leader may be paused");
+
+    core.receive_forward_answer(2, ForwardAnswer::default());
+    assert!(!core.is_forwarding());
+    core.receive_forward_answer(2, ForwardAnswer { start: 7, number: 1, held: true, ..ForwardAnswer::default() });
+    assert!(core.is_forwarding());
 }

@@ -9,10 +9,11 @@ use crate::apply::sessions::CommandName;
 use crate::clock::Micros;
 use crate::requests::pending::Source;
 use crate::requests::Requests;
+use crate::types::cluster::NodeId;
 use crate::types::entry_context::Origin;
 use crate::types::entry_kind::EntryKind;
 use crate::types::prepare::Proposal;
-use crate::types::request::InSession;
+use crate::types::request::{InSession, NO_GROUP};
 
 /// A request that waits for a held command.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +21,15 @@ pub(crate) struct Waiter {
     pub origin: Origin,
     /// The number of the forward that carried it. `None` for a request of this node.
     pub forward: Option<u64>,
+}
+
+/// The sender of a forward, that node's start number, and the forward's number.
+pub(super) type ForwardId = (NodeId, u64, u64);
+
+impl Waiter {
+    pub(super) fn forward_id(self) -> Option<ForwardId> {
+        Some((self.origin.node, self.origin.start, self.forward?))
+    }
 }
 
 /// A proposal that is neither logged nor answered.
@@ -83,6 +93,8 @@ pub(super) struct HeldCommands {
     deadlines: BTreeSet<(Micros, Ticket)>,
     next: Ticket,
     bytes: u64,
+    /// No value is 0.
+    bytes_by_caller: BTreeMap<Caller, u64>,
 }
 
 impl HeldCommands {
@@ -96,10 +108,21 @@ impl HeldCommands {
         let ticket = self.next;
         self.next = ticket.saturating_add(1);
         self.names.extend(name.map(|name| (name, ticket)));
-        self.bytes = self.bytes.saturating_add(command.data.len() as u64);
+        self.count_bytes(&command, u64::saturating_add);
         self.all.insert(ticket, command);
         self.put_back(ticket, false);
         Some(ticket)
+    }
+
+    fn count_bytes(&mut self, command: &Held, change: impl Fn(u64, u64) -> u64) {
+        let bytes = command.data.len() as u64;
+        self.bytes = change(self.bytes, bytes);
+
+        let of_caller = self.bytes_by_caller.entry(command.caller).or_default();
+        *of_caller = change(*of_caller, bytes);
+        if *of_caller == 0 {
+            self.bytes_by_caller.remove(&command.caller);
+        }
     }
 
     /// Returns a command from a batch to its place in the queue.
@@ -133,6 +156,11 @@ impl HeldCommands {
         self.ready.iter().filter_map(|(caller, tickets)| Some((*caller, *tickets.first()?)))
     }
 
+    /// Returns the last ready command of each caller.
+    pub fn tails(&self) -> impl Iterator<Item = &Held> {
+        self.ready.values().filter_map(|tickets| self.get(*tickets.last()?))
+    }
+
     pub fn head_of(&self, caller: Caller) -> Option<Ticket> {
         self.ready.get(&caller)?.first().copied()
     }
@@ -144,8 +172,10 @@ impl HeldCommands {
     /// Returns a caller's first ready command, and those that must be admitted with it.
     pub fn group(&self, caller: Caller) -> impl Iterator<Item = Ticket> + '_ {
         let mut tickets = self.ready.get(&caller).into_iter().flatten().copied();
-        let joins = |ticket: &Ticket| self.get(*ticket).is_some_and(|command| command.source.joins_previous);
-        tickets.next().into_iter().chain(tickets.take_while(joins))
+        let group_of = |ticket: Ticket| self.get(ticket).map(|command| command.source.group);
+        let first = tickets.next();
+        let group = first.and_then(group_of).filter(|group| *group != NO_GROUP);
+        first.into_iter().chain(tickets.take_while(move |ticket| group_of(*ticket) == group))
     }
 
     pub fn take_group(&mut self, caller: Caller) -> Vec<Ticket> {
@@ -194,7 +224,7 @@ impl HeldCommands {
         if let Some(name) = command.name() {
             self.names.remove(&name);
         }
-        self.bytes = self.bytes.saturating_sub(command.data.len() as u64);
+        self.count_bytes(&command, u64::saturating_sub);
         Some(command)
     }
 
@@ -227,6 +257,16 @@ impl HeldCommands {
 
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub fn bytes_of(&self, caller: Caller) -> u64 {
+        self.bytes_by_caller.get(&caller).copied().unwrap_or(0)
+    }
+
+    /// Returns the commands that are ready or told to wait.
+    pub fn queued(&self) -> impl Iterator<Item = (Ticket, &Held)> {
+        let tickets = self.ready.values().flatten().chain(&self.waiting);
+        tickets.filter_map(|ticket| Some((*ticket, self.get(*ticket)?)))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Held> {

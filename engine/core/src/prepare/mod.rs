@@ -31,7 +31,7 @@ pub(crate) mod routes;
 mod turns;
 mod unlogged;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use crate::actions::Actions;
@@ -54,7 +54,7 @@ use crate::types::prepare::{PrepareBatch, PrepareMode};
 use crate::types::wire::ForwardAnswer;
 use copies::Copies;
 use fragments::Spanning;
-use held::{Held, HeldCommands, Waiter};
+use held::{ForwardId, Held, HeldCommands, Waiter};
 use quota::{enforced_quota, Growth};
 use round::Round;
 use routes::Unconfirmed;
@@ -101,6 +101,8 @@ pub(crate) struct PrepareStep {
     draining: bool,
     /// When to tell other nodes again that their forwards are still held.
     keepalive_at: Micros,
+    /// The forwards that have arrived since the last tick, and have had no answer.
+    unacknowledged: BTreeSet<ForwardId>,
     growth: Growth,
     /// The answers that `Core::deliver_held_answers` has yet to pass on.
     outbox: Vec<(Waiter, ForwardAnswer)>,

@@ -448,7 +448,7 @@ impl PrepareStep {
     /// Records that a round's entries are in the log, from index `first` on.
     pub(crate) fn round_logged(&mut self, now: Micros, judged: &Judged, first: u64) {
         let commands = (first..).zip(judged.waiters()).filter(|(_, (held, _))| held.kind.is_command());
-        self.admission.logged(now, commands.map(|(index, (held, _))| (index, held.caller)));
+        self.admission.logged(now, commands.map(|(index, (held, _))| (index, held.caller, held.source.group)));
         for (index, (_, waiter)) in (first..).zip(judged.waiters()) {
             self.tell(waiter, ForwardAnswer { taken: true, first_index: index, ..ForwardAnswer::default() });
         }

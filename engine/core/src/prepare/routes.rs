@@ -1,9 +1,7 @@
 //! How requests enter the prepare step, from this node or in a forward, and how they get their answers.
 //!
-//! Each proposal of a held forward gets its own [`ForwardAnswer`]. Until the last one, the leader regularly tells the
-//! sender that it still has the forward.
-
-use std::collections::BTreeSet;
+//! Each proposal of a held forward gets its own [`ForwardAnswer`]. Until the last one, the leader tells the sender
+//! that it still has the forward: at the next tick, and then regularly.
 
 use bytes::Bytes;
 
@@ -12,15 +10,17 @@ use super::unlogged::Answer;
 use super::{has_prepare_format, PrepareStep};
 use crate::admission::Caller;
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::{answer_margin, Micros};
+use crate::clock::{answer_margin, micros, Micros};
+use crate::graceful_stop::stopping_error;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::peers::table::PeerTable;
 use crate::requests::forward::{check_forwarded_size, forwarded_candidate};
 use crate::requests::operation::ProposalPayload;
 use crate::requests::pending::Source;
+use crate::requests::propose::max_pending_with_reserve;
 use crate::requests::Requests;
-use crate::types::budget::limit_for;
+use crate::types::budget::{fits_light_reserve, limit_for};
 use crate::types::cluster::NodeId;
 use crate::types::entry_context::Origin;
 use crate::types::entry_kind::EntryKind;
@@ -28,7 +28,7 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
 use crate::types::rejection::Rejection;
 use crate::types::request::InSession;
-use crate::types::wire::{Forward, ForwardAnswer};
+use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
 
 pub(crate) enum ForwardRoute {
     Log,
@@ -52,14 +52,35 @@ pub(super) struct Unconfirmed {
     answers: Vec<(Waiter, Answer)>,
 }
 
+fn caller_of(local: &Local, node: NodeId, source: Source, session: Option<u64>, command: &[u8]) -> Caller {
+    match local.is_renewal(command) {
+        true => Caller::Renewals,
+        false => source.caller(node, session),
+    }
+}
+
 impl PrepareStep {
-    fn check_held_limits(&self, local: &Local, uncommitted_bytes: u64, count: u64, bytes: u64) -> Result<()> {
+    /// Checks that the queue has room for `count` more commands of one caller.
+    fn check_held_limits(
+        &self,
+        local: &Local,
+        uncommitted_bytes: u64,
+        caller: Caller,
+        count: u64,
+        bytes: u64,
+    ) -> Result<()> {
+        let setting = local.config.max_uncommitted_size;
+        let limit = limit_for(bytes, setting);
+        let used = self.held.bytes().saturating_add(uncommitted_bytes);
+        let own = self.held.bytes_of(caller).saturating_add(bytes);
+        let is_light = own.saturating_add(uncommitted_bytes) <= limit && fits_light_reserve(own, used, setting);
+
         let count = count.saturating_add(self.held.len()).saturating_add(self.extra.len() as u64);
-        let limit = limit_for(bytes, local.config.max_uncommitted_size);
-        let bytes = bytes.saturating_add(self.held.bytes()).saturating_add(uncommitted_bytes);
+        let bytes = bytes.saturating_add(used);
         // Each member may have that many, so that a full one does not shut out the others.
-        let max_count = local.config.max_pending_proposals.saturating_mul(local.cluster.members().len() as u64);
-        if count <= max_count && bytes <= limit {
+        let per_member = max_pending_with_reserve(local);
+        let max_count = per_member.saturating_mul(local.cluster.members().len() as u64);
+        if count <= max_count && (bytes <= limit || is_light) {
             return Ok(());
         }
         let text = format!(
@@ -74,15 +95,12 @@ impl PrepareStep {
         local: &Local,
         payload: ProposalPayload,
         source: Source,
+        caller: Caller,
         timeout: Option<Micros>,
         waiter: Waiter,
     ) {
         let ProposalPayload { kind, data, place } = payload;
         let deadline = timeout.map(|left| local.now.saturating_add(left.saturating_sub(answer_margin(left))));
-        let caller = match local.config.renewal_prefixes.iter().any(|prefix| data.starts_with(prefix)) {
-            true => Caller::Renewals,
-            false => source.caller(waiter.origin.node, place.map(|place| place.session)),
-        };
         let arrival = self.admission.arrival(local.now, timeout);
         let held = Held { kind, data, place, caller, source, arrival, deadline, waiters: vec![waiter] };
         if !kind.is_command() {
@@ -100,8 +118,9 @@ impl PrepareStep {
     pub(crate) fn hold_unsent(&mut self, local: &Local, requests: &mut Requests) {
         let uncommitted_bytes = requests.uncommitted_bytes();
         requests.hand_over_unsent(local, self.term, |request, payload, source, timeout| {
-            self.check_held_limits(local, uncommitted_bytes, 1, payload.data.len() as u64)?;
-            self.hold(local, payload, source, timeout, Waiter { origin: local.origin(request), forward: None });
+            let caller = caller_of(local, local.id, source, payload.place.map(|place| place.session), &payload.data);
+            self.check_held_limits(local, uncommitted_bytes, caller, 1, payload.data.len() as u64)?;
+            self.hold(local, payload, source, caller, timeout, Waiter { origin: local.origin(request), forward: None });
             Ok(())
         });
     }
@@ -142,7 +161,7 @@ impl PrepareStep {
         }
     }
 
-    /// Takes all proposals of a forward into the queue.
+    /// Takes the proposals of a forward into the queue, except those of callers for which it has no room.
     pub(crate) fn hold_forward(
         &mut self,
         local: &Local,
@@ -150,23 +169,46 @@ impl PrepareStep {
         from: NodeId,
         forward: Forward,
     ) -> Result<()> {
-        let sizes = || forward.proposals.iter().map(|proposal| proposal.data.len() as u64);
-        check_forwarded_size(local, sizes().max().unwrap_or(0))?;
-        self.check_held_limits(local, requests.uncommitted_bytes(), forward.proposals.len() as u64, sizes().sum())?;
-        for proposal in forward.proposals {
-            let Some(kind) = EntryKind::from_number(proposal.kind) else { continue };
-            let place = proposal.place.map(InSession::from).unwrap_or_default();
-            let place = (kind == EntryKind::CommandInSession).then_some(place);
-            let (source, timeout) = (Source::of(&proposal), proposal.timeout());
-            let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };
-            let waiter = Waiter { origin, forward: Some(forward.number) };
-            self.hold(local, ProposalPayload { kind, data: proposal.data, place }, source, timeout, waiter);
+        let size = |proposal: &ForwardedProposal| proposal.data.len() as u64;
+        check_forwarded_size(local, forward.proposals.iter().map(size).max().unwrap_or(0))?;
+        self.unacknowledged.insert((from, forward.start, forward.number));
+
+        let caller_of = |proposal: &ForwardedProposal| {
+            caller_of(local, from, Source::of(proposal), proposal.place.map(|place| place.session), &proposal.data)
+        };
+        for run in forward.proposals.chunk_by(|a, b| caller_of(a) == caller_of(b)) {
+            let Some(caller) = run.first().map(caller_of) else { continue };
+            let bytes = run.iter().map(size).sum();
+            let room = self.check_held_limits(local, requests.uncommitted_bytes(), caller, run.len() as u64, bytes);
+            for proposal in run {
+                let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };
+                let waiter = Waiter { origin, forward: Some(forward.number) };
+                match &room {
+                    Ok(()) => self.hold_forwarded(local, proposal, caller, waiter),
+                    Err(error) => self.tell_failed(waiter, error.clone()),
+                }
+            }
         }
         Ok(())
     }
 
+    fn hold_forwarded(&mut self, local: &Local, proposal: &ForwardedProposal, caller: Caller, waiter: Waiter) {
+        let Some(kind) = EntryKind::from_number(proposal.kind) else { return };
+        let place = proposal.place.map(InSession::from).unwrap_or_default();
+        let place = (kind == EntryKind::CommandInSession).then_some(place);
+
+        // A command in the reserve must not keep the rejected rest of its frame in memory.
+        let is_nearly_full = self.held.bytes() > local.config.max_uncommitted_size / 2;
+        let data = if is_nearly_full { Bytes::copy_from_slice(&proposal.data) } else { proposal.data.clone() };
+        let payload = ProposalPayload { kind, data, place };
+        self.hold(local, payload, Source::of(proposal), caller, proposal.timeout(), waiter);
+    }
+
     /// Queues the outcome of one proposal.
     pub(super) fn tell(&mut self, waiter: Waiter, answer: ForwardAnswer) {
+        if let Some(forward) = waiter.forward_id() {
+            self.unacknowledged.remove(&forward);
+        }
         self.outbox.push((waiter, ForwardAnswer { term: self.term, ..answer }));
     }
 
@@ -236,7 +278,27 @@ impl PrepareStep {
             };
             // A client would otherwise use its last moments for a retry, and end with an unknown outcome.
             let error = Error { lasting: command.place.is_some(), ..Error::not_done(ErrorCode::Timeout, text) };
-            self.time_out(local, command, error);
+            self.time_out_group(local, command, error);
+        }
+    }
+
+    /// Fails the commands of stopping members that have had their chance. Such a member waits for a work timeout, and
+    /// would then have to report an unknown outcome (S41, graceful stop). Called on every tick.
+    pub(crate) fn reject_held_of_stopping(&mut self, local: &Local, peers: &PeerTable) {
+        let stopping_start = |id| peers.report(id).filter(|report| report.is_stopping).map(|report| report.start);
+        if !local.cluster.member_ids().any(|id| stopping_start(id).is_some()) {
+            return;
+        }
+
+        let arrived_by = local.now.saturating_sub(micros(local.config.work_timeout() / 2));
+        let running = self.spanning.and_then(|spanning| spanning.ticket);
+        let is_stopping = |waiter: &Waiter| stopping_start(waiter.origin.node) == Some(waiter.origin.start);
+        let due = self.held.queued().filter(|(ticket, command)| {
+            command.arrival.at <= arrived_by && Some(*ticket) != running && command.waiters.iter().all(is_stopping)
+        });
+        let tickets = due.map(|(ticket, _)| ticket).collect();
+        for waiter in self.held.remove_all(tickets).into_iter().flat_map(|command| command.waiters) {
+            self.tell_failed(waiter, stopping_error(waiter.origin.node));
         }
     }
 
@@ -271,13 +333,13 @@ impl PrepareStep {
 
     /// Returns the answers that keep the senders of held forwards from giving them up. Called on every tick.
     pub(crate) fn keepalives(&mut self, local: &Local) -> Vec<(NodeId, ForwardAnswer)> {
-        if local.now < self.keepalive_at {
-            return Vec::new();
+        let mut forwards = std::mem::take(&mut self.unacknowledged);
+        if local.now >= self.keepalive_at {
+            self.keepalive_at = local.now.saturating_add(local.grace() / 2);
+            forwards.extend(self.waiters().filter_map(Waiter::forward_id));
         }
-        self.keepalive_at = local.now.saturating_add(local.grace() / 2);
-        let forwards = self.waiters().filter_map(|it| Some((it.origin.node, it.origin.start, it.forward?)));
         let keepalive =
             |(node, start, number)| (node, ForwardAnswer { start, number, held: true, ..Default::default() });
-        forwards.collect::<BTreeSet<_>>().into_iter().map(keepalive).collect()
+        forwards.into_iter().map(keepalive).collect()
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 use super::held::{Held, HeldCommands, Ticket};
 use super::round::Judged;
 use super::{has_prepare_format, PrepareStep};
-use crate::admission::{AdmissionControl, Allowance, Caller, Candidate, Decision, Turn};
+use crate::admission::{AdmissionControl, Allowance, Arrival, Caller, Candidate, Decision, Turn};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::disk::admission::Admission;
@@ -14,6 +14,10 @@ use crate::local::Local;
 use crate::requests::Requests;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::prepare::PrepareMode;
+
+fn has_decided_group(control: &AdmissionControl, held: &HeldCommands, ticket: Ticket) -> bool {
+    held.get(ticket).is_some_and(|command| control.groups.decision(command.caller, command.source.group).is_some())
+}
 
 /// One pass over the queue. It takes out each command that it has decided on.
 struct Selection<'a> {
@@ -30,8 +34,12 @@ struct Selection<'a> {
 impl Selection<'_> {
     /// Serves the callers with the least recent work first. `is_wanted` removes a command if it returns false.
     fn run(&mut self, held: &mut HeldCommands, is_wanted: impl Fn(&mut HeldCommands, Ticket) -> bool) {
-        let mut turns: BinaryHeap<_> =
-            held.heads().map(|(caller, ticket)| Reverse((self.allowance.turn(caller), ticket, caller))).collect();
+        let with_turn = |(caller, ticket)| {
+            let is_rest = has_decided_group(self.control, held, ticket);
+            let turn = if is_rest { Turn::RestOfGroup } else { self.allowance.turn(caller) };
+            Reverse((turn, ticket, caller))
+        };
+        let mut turns: BinaryHeap<_> = held.heads().map(with_turn).collect();
 
         while let Some(Reverse((turn, ticket, caller))) = turns.pop() {
             if is_wanted(held, ticket) {
@@ -51,31 +59,50 @@ impl Selection<'_> {
     fn decide(&mut self, held: &mut HeldCommands, caller: Caller, first: Ticket) -> Option<Decision> {
         let Some(command) = held.get(first) else { return Some(Decision::CallerWaits) };
         let arrival = command.arrival;
-        // The start of its group may have come in an earlier forward.
-        let joins_previous = command.source.joins_previous;
+        let group = command.source.group;
         let is_forwarded = command.waiters.last().is_some_and(|waiter| waiter.forward.is_some());
         let end = if self.runs_in_step { command.deadline } else { arrival.deadline() };
 
         if !self.runs_in_step && held.is_abandoned(command) {
-            self.abandoned.extend(held.take_group(caller));
-            return None;
-        }
-        if end.is_some_and(|end| self.control.is_too_late(caller, held.group(caller).count(), arrival, end)) {
-            self.too_late.extend(held.take_group(caller));
+            held.take(first);
+            self.abandoned.push(first);
             return None;
         }
 
         let time_left = end.map(|end| end.saturating_sub(self.now));
-        let candidate = Candidate { caller, timeout: arrival.timeout, time_left, joins_previous, is_forwarded };
+        let candidate = Candidate { caller, timeout: arrival.timeout, time_left, group, is_forwarded };
+        let is_too_late = match self.control.groups.decision(caller, group) {
+            Some(decision) => decision.is_err(),
+            None => end.is_some_and(|end| self.is_too_late(held, candidate, arrival, end)),
+        };
+        if is_too_late {
+            self.too_late.extend(held.take_group(caller));
+            return None;
+        }
+
         let decision = self.allowance.take(candidate);
         if decision == Decision::Admit {
             let group = held.take_group(caller);
             for _ in 1..group.len() {
-                self.allowance.take(Candidate { joins_previous: true, ..candidate });
+                self.allowance.take(candidate);
             }
             self.admitted.extend(group);
         }
         Some(decision)
+    }
+
+    /// Whether to fail a command before its deadline. That rests on estimates, so it must gain something: either a later
+    /// command can use the time, or the time for a lone burst is over.
+    fn is_too_late(&mut self, held: &HeldCommands, command: Candidate, arrival: Arrival, end: Micros) -> bool {
+        if !self.control.has_waited_long(arrival, end) {
+            return false;
+        }
+        let has_successor = || held.tails().any(|other| other.arrival.outlasts(arrival));
+        if self.control.lacks_time(command.caller, held.group(command.caller).count(), arrival, end) {
+            return self.now >= arrival.burst_deadline() || has_successor();
+        }
+        // It would wait for an empty log, which leaves the state machine idle.
+        !self.allowance.is_used_up() && self.allowance.may_be_late(command) && has_successor()
     }
 }
 
@@ -99,6 +126,7 @@ impl PrepareStep {
         !has_other_work
             && self.held.head_of(Caller::Renewals).is_none()
             && self.admission.allowance(last_index).is_used_up()
+            && !self.held.heads().any(|(_, ticket)| has_decided_group(&self.admission, &self.held, ticket))
     }
 
     /// Takes the commands that may go next out of the queue, and fails those whose turn has come too late.
@@ -121,7 +149,10 @@ impl PrepareStep {
 
         let Selection { admitted, too_late, abandoned, .. } = selection;
         for command in self.held.remove_all(too_late) {
-            self.reject_for_overload(local, command);
+            match self.admission.groups.decision(command.caller, command.source.group).cloned() {
+                Some(Err(error)) => self.time_out(local, command, error),
+                _ => self.reject_for_overload(local, command),
+            }
         }
         for command in self.held.remove_all(abandoned) {
             let text = "the caller gave up the command while it waited on the leader";
@@ -166,6 +197,12 @@ impl PrepareStep {
         let reason = "the command waited behind other writes until shortly before its deadline, and was not logged; \
                       send less, or retry with backoff";
         self.admission.status.note_rejection(local.now);
-        self.time_out(local, command, Error::overload_timeout(reason));
+        self.time_out_group(local, command, Error::overload_timeout(reason));
+    }
+
+    /// Fails a command that was not logged in time. The rest of its group follows, unless a part is already logged.
+    pub(super) fn time_out_group(&mut self, local: &Local, command: Held, error: Error) {
+        self.admission.groups.record(command.caller, command.source.group, Err(&error));
+        self.time_out(local, command, error);
     }
 }

@@ -45,6 +45,7 @@ const PATIENCE_PER_BYTE: Micros = 4;
 
 /// A forward that is awaiting its response.
 pub(crate) struct SentForward {
+    sent_at: Micros,
     /// When it was sent, or when it became the oldest unanswered forward.
     at: Micros,
     /// The bytes of its commands.
@@ -80,6 +81,8 @@ pub(crate) struct Forwards {
     /// Forwards that the leader's prepare step holds, by number. Each of their requests gets its own answer.
     held: BTreeMap<u64, HeldForward>,
     last_number: u64,
+    /// How long the last answered forward has waited for its first answer.
+    round_trip: Micros,
     pub accepted: AcceptedForwards,
 }
 
@@ -117,10 +120,23 @@ impl Forwards {
         (sent.message.term == term && !sent.needs_resend).then_some(*number)
     }
 
+    /// Whether the leader has sent other messages, long after it should have answered a forward.
+    pub(crate) fn is_answer_missing(&self, local: &Local, term: u64, leader_heard_at: Micros) -> bool {
+        let Some(oldest) = self.sent.values().find(|sent| sent.message.term == term) else { return false };
+        let travel = micros(local.config.work_timeout() / 5).max(self.round_trip.saturating_mul(2));
+        let transfer = oldest.bytes.saturating_mul(PATIENCE_PER_BYTE);
+        // The leader acknowledges a held forward at its next tick.
+        let limit = travel.saturating_add(transfer).saturating_add(micros(local.config.tick_interval));
+        leader_heard_at.saturating_sub(oldest.at) > limit
+    }
+
     /// Takes the forward that an answer belongs to, unless it has had an answer before.
     pub(crate) fn take_answered(&mut self, number: u64, now: Micros) -> Option<SentForward> {
         let was_oldest = self.sent.keys().next() == Some(&number);
         let sent = self.sent.remove(&number);
+        if let Some(sent) = &sent {
+            self.round_trip = now.saturating_sub(sent.sent_at);
+        }
         if let Some(mut next) = self.sent.first_entry().filter(|_| was_oldest) {
             // It was queued behind the forward that was just answered, so restart its timeout.
             next.get_mut().at = now;
@@ -163,17 +179,9 @@ impl Forwards {
                 requests.unsent.pop_front();
                 pending.state = RequestState::Forwarded { term };
                 let timeout_ms = pending.timeout_ms(local.now);
-                let Source { client, joins_previous } = pending.source;
+                let Source { client, group } = pending.source;
                 let (kind, place) = (kind.to_number(), place.map(ForwardedPlace::from));
-                proposals.push(ForwardedProposal {
-                    timeout_ms,
-                    sequence: request,
-                    data,
-                    kind,
-                    place,
-                    client,
-                    joins_previous,
-                });
+                proposals.push(ForwardedProposal { timeout_ms, sequence: request, data, kind, place, client, group });
                 if alone {
                     break;
                 }
@@ -186,8 +194,15 @@ impl Forwards {
             let bytes = proposals.iter().map(|proposal| proposal.data.len() as u64).sum();
             let message = Forward { term, start: local.start, number, proposals, to_start };
             out.send(leader, PeerMessage::Forward(message.clone()));
-            let sent =
-                SentForward { at: local.now, bytes, to: leader, message, needs_resend: false, was_resent: false };
+            let sent = SentForward {
+                sent_at: local.now,
+                at: local.now,
+                bytes,
+                to: leader,
+                message,
+                needs_resend: false,
+                was_resent: false,
+            };
             self.sent.insert(number, sent);
         }
     }

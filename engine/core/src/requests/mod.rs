@@ -54,7 +54,7 @@ use crate::local::Local;
 use crate::membership::change::{AwaitedGoals, Change};
 use crate::peers::table::PeerTable;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
-use crate::types::request::{Completion, MemberChange, Reply, Token};
+use crate::types::request::{Completion, MemberChange, Reply, Token, NO_GROUP};
 use deadlines::Deadlines;
 use lost_leader::Grace;
 use operation::{Operation, SessionCommand};
@@ -267,7 +267,7 @@ impl Requests {
             _ => timeout,
         };
         let caller_deadline = caller_timeout.map_or(Micros::MAX, |timeout| local.now.saturating_add(timeout));
-        let source = Source { client: matches!(operation, Operation::InSession(..)).into(), joins_previous: false };
+        let source = Source { client: matches!(operation, Operation::InSession(..)).into(), group: NO_GROUP };
         self.pending.add(Pending {
             token,
             operation,

@@ -6,7 +6,7 @@ use super::operation::Operation;
 use crate::admission::{Caller, Candidate};
 use crate::clock::{answer_margin, Micros};
 use crate::types::cluster::NodeId;
-use crate::types::request::{Token, FIRST_INTERNAL_TOKEN};
+use crate::types::request::{Group, Token, FIRST_INTERNAL_TOKEN};
 use crate::types::wire::ForwardedProposal;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,13 +28,12 @@ pub(crate) enum RequestState {
 pub(crate) struct Source {
     /// Tells the node's clients apart. 0 is its own application.
     pub client: u32,
-    /// Whether it must be admitted together with the previous command.
-    pub joins_previous: bool,
+    pub group: Group,
 }
 
 impl Source {
     pub fn of(proposal: &ForwardedProposal) -> Self {
-        Source { client: proposal.client, joins_previous: proposal.joins_previous }
+        Source { client: proposal.client, group: proposal.group }
     }
 
     pub fn is_client(self) -> bool {
@@ -51,7 +50,7 @@ impl Source {
             caller: self.caller(node, session),
             timeout,
             time_left: timeout,
-            joins_previous: self.joins_previous,
+            group: self.group,
             is_forwarded: false,
         }
     }

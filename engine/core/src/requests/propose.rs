@@ -11,19 +11,51 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::log_time::LogTime;
 use crate::peers::table::PeerTable;
-use crate::types::budget::limit_for;
+use crate::types::budget::{fits_light_reserve, light_reserve, limit_for};
 use crate::types::entry::Entry;
 use crate::types::entry_context::note_session;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::request::{Token, FIRST_INTERNAL_TOKEN};
 
 pub(super) fn overloaded(what: String) -> Result<()> {
     Err(Error::not_done(ErrorCode::Overloaded, format!("{what}; try again later")))
 }
 
+/// The number of requests that may be pending on a node, including the reserve for light callers.
+pub(crate) fn max_pending_with_reserve(local: &Local) -> u64 {
+    let setting = local.config.max_pending_proposals;
+    setting.saturating_add(light_reserve(setting))
+}
+
 impl Requests {
-    /// Checks that one more request, however small, may be pending. Queries and watches are counted separately.
+    /// Queries and watches are counted separately.
+    fn pending_count(&self) -> u64 {
+        self.pending.len().saturating_sub(self.watches.len()).saturating_sub(self.query_count) as u64
+    }
+
+    fn check_pending_room(&self, local: &Local, bytes: u64) -> Result<()> {
+        self.check_pending_limit(local)?;
+        let (used, setting) = (self.bytes.all, local.config.max_pending_bytes);
+        if used.saturating_add(bytes) > limit_for(bytes, setting) {
+            return overloaded(format!(
+                "commands of {used} bytes are pending on this node, and max_pending_bytes is {setting}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a command may exceed the limits of this node. Renewals may, and so may clients if its own application
+    /// has filled them. The byte budget already keeps clients from shutting out each other.
+    fn may_use_reserve(&self, local: &Local, token: Token, command: &[u8]) -> bool {
+        let is_light_client = token >= FIRST_INTERNAL_TOKEN && self.bytes.calls < self.bytes.all / 2;
+        (is_light_client || local.is_renewal(command))
+            && self.pending_count() < max_pending_with_reserve(local)
+            && fits_light_reserve(command.len() as u64, self.bytes.all, local.config.max_pending_bytes)
+    }
+
+    /// Checks that one more request, however small, may be pending.
     pub(crate) fn check_pending_limit(&self, local: &Local) -> Result<()> {
-        let pending = self.pending.len().saturating_sub(self.watches.len()).saturating_sub(self.query_count) as u64;
+        let pending = self.pending_count();
         if pending >= local.config.max_pending_proposals {
             return overloaded(format!(
                 "{pending} requests are pending on this node, the limit of max_pending_proposals"
@@ -37,9 +69,10 @@ impl Requests {
         local: &Local,
         consensus: &Consensus,
         pipeline: &ApplyPipeline,
-        bytes: u64,
+        token: Token,
+        command: &[u8],
     ) -> Result<()> {
-        let config = &local.config;
+        let (config, bytes) = (&local.config, command.len() as u64);
         if bytes > config.max_proposal_size {
             return Err(Error::not_done(
                 ErrorCode::ProposalTooLarge,
@@ -50,12 +83,9 @@ impl Requests {
                 ),
             ));
         }
-        self.check_pending_limit(local)?;
-        if self.bytes.all.saturating_add(bytes) > limit_for(bytes, config.max_pending_bytes) {
-            return overloaded(format!(
-                "commands of {} bytes are pending on this node, and max_pending_bytes is {}",
-                self.bytes.all, config.max_pending_bytes
-            ));
+        let room = self.check_pending_room(local, bytes);
+        if room.is_err() && !self.may_use_reserve(local, token, command) {
+            return room;
         }
         let behind = consensus.committed_entries_after(pipeline.applied());
         if behind > config.max_unapplied_entries {
@@ -68,12 +98,22 @@ impl Requests {
 
     /// Whether a leader has a command of this node, whose result comes from applying its entry here.
     pub(crate) fn awaits_entries(&self) -> bool {
-        self.pending.iter().any(|(_, pending)| {
-            let is_command = matches!(
-                pending.operation,
-                Operation::Command(_) | Operation::InSession(..) | Operation::InOwnSession(_)
-            );
-            is_command && pending.state != RequestState::Unsent
+        self.command_states().any(|state| state != RequestState::Unsent)
+    }
+
+    /// Whether a leader has a command of this node that is not known to be committed.
+    pub(crate) fn has_open_commands(&self, commit_index: u64) -> bool {
+        self.command_states().any(|state| match state {
+            RequestState::Forwarded { .. } => true,
+            RequestState::Appended { index, .. } => index > commit_index,
+            _ => false,
+        })
+    }
+
+    fn command_states(&self) -> impl Iterator<Item = RequestState> + '_ {
+        self.pending.iter().filter_map(|(_, pending)| match pending.operation {
+            Operation::Command(_) | Operation::InSession(..) | Operation::InOwnSession(_) => Some(pending.state),
+            _ => None,
         })
     }
 

@@ -46,13 +46,25 @@ pub enum MemberChange {
 /// of the protocol.
 pub const SESSION_WINDOW: u64 = 1024;
 
-/// The error of a command that has got room in its session's window only shortly before its deadline. If it were sent,
-/// its outcome would probably be unknown (S39, admission).
+/// The error of a call that has got no room in its caller's window until shortly before its deadline. If a command were
+/// sent then, its outcome would probably be unknown (S39, admission).
 pub fn late_for_window() -> Error {
     Error::overload_timeout(
-        "the command waited behind its caller's earlier ones until shortly before its deadline, and was not sent; \
+        "the call waited behind its caller's earlier ones until shortly before its deadline, and was not sent; \
          send less, or retry with backoff",
     )
+}
+
+/// Identifies the commands of one `propose_many` among those of their caller. The leader admits them together (S39,
+/// admission).
+pub type Group = u32;
+/// The [`Group`] of a single command.
+pub const NO_GROUP: Group = 0;
+
+/// Returns the id of a caller's group. `seed` keeps it apart from the groups of the caller's earlier processes.
+pub fn group_id(seed: u64, number: u64) -> Group {
+    let first = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+    (first.wrapping_add(number) as Group).max(1)
 }
 
 /// A command's position in its client's session. It ensures that the command is applied at most once, however
@@ -76,6 +88,7 @@ pub struct Attempt {
     pub retry: bool,
     /// The milliseconds left until the caller's deadline, or 0 if it has none. The attempt itself may time out sooner.
     pub caller_timeout_ms: u32,
+    pub group: Group,
 }
 
 /// A read-only request to the state machine. It is not written to the log.
@@ -101,6 +114,8 @@ pub const MAX_ANSWER: usize = (64 << 20) - 64;
 pub enum Request {
     /// Replicates this command. The reply is what `apply` returned on this node.
     Propose(Bytes),
+    /// Like `Propose`, for one command of a client's group.
+    ProposeInGroup(Group, Bytes),
     /// Replicates this command within a session: it is applied at most once, and every retry gets that
     /// result.
     ProposeInSession(InSession, Bytes),
@@ -150,6 +165,22 @@ pub enum Request {
 }
 
 impl Request {
+    /// Returns the request for a command outside a session.
+    pub fn command(group: Group, data: Bytes) -> Self {
+        match group {
+            NO_GROUP => Request::Propose(data),
+            group => Request::ProposeInGroup(group, data),
+        }
+    }
+
+    pub fn group(&self) -> Group {
+        match self {
+            Request::ProposeInGroup(group, _) => *group,
+            Request::ProposeInSession(place, _) => place.attempt.group,
+            _ => NO_GROUP,
+        }
+    }
+
     pub fn is_stale_query(&self) -> bool {
         matches!(self, Request::Query(query) if query.stale)
     }
@@ -158,7 +189,7 @@ impl Request {
     /// nothing.
     pub fn is_reserved(&self, prefix: &[u8]) -> bool {
         match self {
-            Request::Propose(data) | Request::ProposeInSession(_, data) => {
+            Request::Propose(data) | Request::ProposeInGroup(_, data) | Request::ProposeInSession(_, data) => {
                 !prefix.is_empty() && data.starts_with(prefix)
             }
             _ => false,
@@ -169,7 +200,9 @@ impl Request {
     pub fn command_bytes(&self) -> usize {
         match self {
             Request::Query(query) => query.data.len(),
-            Request::Propose(data) | Request::ProposeInSession(_, data) => data.len(),
+            Request::Propose(data) | Request::ProposeInGroup(_, data) | Request::ProposeInSession(_, data) => {
+                data.len()
+            }
             _ => 0,
         }
     }

@@ -238,9 +238,9 @@ pub struct ForwardedProposal {
     /// Tells the sender's clients apart, so that they take turns. 0 is its own application.
     #[prost(uint32, tag = "11")]
     pub client: u32,
-    /// Whether the command must be admitted together with the previous one.
-    #[prost(bool, tag = "12")]
-    pub joins_previous: bool,
+    /// The caller's commands with the same number are admitted together. 0 for a single command.
+    #[prost(uint32, tag = "12")]
+    pub group: u32,
 }
 
 impl ForwardedProposal {

@@ -15,7 +15,7 @@ use crate::verification::{Difference, Group, ReplacedState};
 use crate::Uid;
 
 /// How long the application may take no work before clients hear of it.
-const BLOCKED_AFTER: Duration = Duration::from_millis(300);
+const BLOCKED_AFTER: Duration = Duration::from_millis(250);
 
 /// Returns the log message for a difference between the members' states.
 fn describe(Difference { label, index, groups }: &Difference) -> String {
@@ -203,6 +203,7 @@ impl Driver {
             cluster: self.core.incarnation().map(Uid::to_bytes).unwrap_or_default(),
             paused: self.pause.is_announced(),
             blocked: self.is_program_blocked(),
+            forwarding: Some(self.core.is_forwarding()),
             election_timeout_ms: millis(config.election_timeout()),
             heartbeat_interval_ms: millis(config.heartbeat_interval()),
         }

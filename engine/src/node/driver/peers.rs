@@ -160,6 +160,7 @@ impl Driver {
                     let _ = self.threads.work.send(Work::Chunk(Box::new(job)));
                 }
             }
+            Incoming::OverloadTimeouts(count) => self.core.note_overload_timeouts(count.into()),
             Incoming::Call { client, request, timeout, answer } => {
                 if request.is_reserved(&self.options.config.reserved_prefix) {
                     let text = "this command is reserved for cluster members, and clients cannot propose it; use the public commands of the state machine";

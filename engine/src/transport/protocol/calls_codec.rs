@@ -15,6 +15,8 @@ use crate::request::{Reply, Request, Timeout};
 
 /// The first byte of a message that carries the member list.
 const MEMBERS_KEY: u8 = 0x12;
+/// The first byte of a client's message that reports overload timeouts.
+const OVERLOAD_TIMEOUTS_KEY: u8 = 0x10;
 /// The maximum number of members that a client records.
 const MOST_MEMBERS: usize = 64;
 
@@ -23,6 +25,9 @@ const MOST_MEMBERS: usize = 64;
 struct CallsWire {
     #[prost(message, repeated, tag = "1")]
     calls: Vec<NumberedCall>,
+    /// The number of calls that have failed for overload in the client since its last message.
+    #[prost(uint32, tag = "2")]
+    overload_timeouts: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -73,6 +78,9 @@ pub struct MembersWire {
     pub election_timeout_ms: u64,
     #[prost(uint64, tag = "19")]
     pub heartbeat_interval_ms: u64,
+    /// Whether the commands that the sender accepts are reaching a leader. `None` from an older release.
+    #[prost(bool, optional, tag = "20")]
+    pub forwarding: Option<bool>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -104,13 +112,26 @@ pub fn encode_numbered(number: u64, request: &Request, timeout: Option<std::time
         return None;
     }
     let call = Some(call_to_wire(request, timeout));
-    let bytes = CallsWire { calls: vec![NumberedCall { number, call, withdrawn: false }] }.encode_to_vec();
+    let bytes = CallsWire { calls: vec![NumberedCall { number, call, withdrawn: false }], overload_timeouts: 0 }
+        .encode_to_vec();
     (bytes.len() <= CALLS_MESSAGE).then(|| bytes.into())
 }
 
 /// Encodes a message that withdraws one call.
 pub fn encode_withdrawal(number: u64) -> Bytes {
-    CallsWire { calls: vec![NumberedCall { number, call: None, withdrawn: true }] }.encode_to_vec().into()
+    CallsWire { calls: vec![NumberedCall { number, call: None, withdrawn: true }], overload_timeouts: 0 }
+        .encode_to_vec()
+        .into()
+}
+
+/// Encodes a report of calls that have failed for overload in the client. It must begin its message.
+pub fn encode_overload_timeouts(count: u32) -> Bytes {
+    CallsWire { calls: Vec::new(), overload_timeouts: count }.encode_to_vec().into()
+}
+
+pub fn decode_overload_timeouts(message: &[u8]) -> Option<u32> {
+    let mut field = message.strip_prefix(&[OVERLOAD_TIMEOUTS_KEY])?;
+    decode_varint(&mut field).ok()?.try_into().ok()
 }
 
 /// Encodes a message that carries the member list.
@@ -141,6 +162,7 @@ pub fn decode_members(message: &[u8]) -> Option<MembersWire> {
                 17 => members.blocked = Some(decode_varint(&mut field)? != 0),
                 18 => members.election_timeout_ms = decode_varint(&mut field)?,
                 19 => members.heartbeat_interval_ms = decode_varint(&mut field)?,
+                20 => members.forwarding = Some(decode_varint(&mut field)? != 0),
                 _ => {}
             }
             Ok(())
@@ -258,9 +280,11 @@ mod tests {
         fn members_arrive_as_they_were_and_are_no_answers(
             addrs in prop::collection::vec(".*", 0..MOST_MEMBERS), term: u64, leads: bool, leader: String,
             cluster: Vec<u8>, paused: bool, blocked: Option<bool>, election_timeout_ms: u64, heartbeat_interval_ms: u64,
+            forwarding: Option<bool>,
         ) {
             let members = MembersWire {
                 addrs, term, leads, leader, cluster, paused, blocked, election_timeout_ms, heartbeat_interval_ms,
+                forwarding,
             };
             let message = encode_members(members.clone());
             prop_assert_eq!(decode_members(&message), Some(members));

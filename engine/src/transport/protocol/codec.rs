@@ -15,7 +15,8 @@ use crate::entry::APART;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{
-    AdminCommand, Attempt, InSession, MemberChange, Query, Reply, Request, SnapshotInfo, Ticket, Timeout, MAX_CHANGES,
+    AdminCommand, Attempt, Group, InSession, MemberChange, Query, Reply, Request, SnapshotInfo, Ticket, Timeout,
+    MAX_CHANGES,
 };
 
 /// Largest answer to a call, in bytes. If `apply` returned more, the client is told that the result
@@ -30,6 +31,9 @@ pub(in crate::transport) struct CallWire {
     /// Time that the node may take, in milliseconds. `None` means no deadline.
     #[prost(uint64, optional, tag = "1")]
     timeout_ms: Option<u64>,
+    /// The client's commands with the same number are admitted together. 0 for a single command.
+    #[prost(uint32, tag = "2")]
+    group: u32,
     #[prost(
         oneof = "RequestWire",
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 31, 32"
@@ -287,7 +291,7 @@ pub fn encode_call(request: &Request, timeout: Option<Duration>) -> Vec<u8> {
 
 pub(in crate::transport) fn call_to_wire(request: &Request, timeout: Option<Duration>) -> CallWire {
     let timeout_ms = timeout.map(|t| u64::try_from(t.as_millis()).unwrap_or(u64::MAX).max(1));
-    CallWire { timeout_ms, request: Some(request_to_wire(request)) }
+    CallWire { timeout_ms, group: request.group(), request: Some(request_to_wire(request)) }
 }
 
 /// Decodes a client's request. The error says what is wrong with the request, and can be sent as
@@ -343,7 +347,7 @@ fn decode_call_from(bytes: &[u8], source: impl Buf) -> Result<(Request, Timeout)
             "this node does not support the request; it may run an older version",
         )
     })?;
-    Ok((request_from_wire(request, call.timeout_ms)?, timeout))
+    Ok((request_from_wire(request, call.timeout_ms, call.group)?, timeout))
 }
 
 pub fn encode_answer(answer: &Result<Reply>) -> Vec<u8> {
@@ -392,7 +396,7 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Result<Reply>> {
 
 fn request_to_wire(request: &Request) -> RequestWire {
     match request {
-        Request::Propose(data) => RequestWire::Propose(data.clone()),
+        Request::Propose(data) | Request::ProposeInGroup(_, data) => RequestWire::Propose(data.clone()),
         Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data) => {
             let data = data.clone();
             let (session, sequence, first_open) = (*session, *sequence, *first_open);
@@ -450,9 +454,9 @@ fn older_callers_timeout_ms(attempt_ms: Option<u64>, command_bytes: usize) -> u3
     attempt_ms.filter(|ms| !is_interval(ms)).and_then(|ms| u32::try_from(ms).ok()).unwrap_or(0)
 }
 
-fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Request> {
+fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>, group: Group) -> Result<Request> {
     Ok(match request {
-        RequestWire::Propose(data) => Request::Propose(data),
+        RequestWire::Propose(data) => Request::command(group, data),
         RequestWire::ProposeInSession(InSessionWire {
             session,
             sequence,
@@ -463,7 +467,7 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Re
         }) => {
             let caller_timeout_ms =
                 caller_timeout_ms.unwrap_or_else(|| older_callers_timeout_ms(timeout_ms, data.len()));
-            let attempt = Attempt { retry, caller_timeout_ms };
+            let attempt = Attempt { retry, caller_timeout_ms, group };
             Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data)
         }
         RequestWire::OpenSession(()) => Request::OpenSession,
@@ -646,9 +650,10 @@ pub(in crate::transport) mod tests {
     pub fn any_request() -> impl Strategy<Value = Request> {
         prop_oneof![
             any::<Vec<u8>>().prop_map(|data| Request::Propose(data.into())),
-            (any::<[u64; 3]>(), any::<(bool, u32)>(), any::<Vec<u8>>()).prop_map(
-                |([session, sequence, first_open], (retry, caller_timeout_ms), data)| {
-                    let attempt = Attempt { retry, caller_timeout_ms };
+            any::<(u32, Vec<u8>)>().prop_map(|(group, data)| Request::command(group, data.into())),
+            (any::<[u64; 3]>(), any::<(bool, u32, u32)>(), any::<Vec<u8>>()).prop_map(
+                |([session, sequence, first_open], (retry, caller_timeout_ms, group), data)| {
+                    let attempt = Attempt { retry, caller_timeout_ms, group };
                     Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data.into())
                 }
             ),
@@ -770,11 +775,11 @@ pub(in crate::transport) mod tests {
 
     #[test]
     fn what_a_newer_version_says_becomes_a_typed_error() {
-        let unknown_request = CallWire { timeout_ms: None, request: None }.encode_to_vec();
+        let unknown_request = CallWire { timeout_ms: None, group: 0, request: None }.encode_to_vec();
         assert_eq!(decode_call(&unknown_request).unwrap_err().code, ErrorCode::InvalidArgument);
         let change = ChangeWire { kind: 99, id: 1, addr: String::new() };
         let request = Some(RequestWire::ChangeMembers(ChangesWire { changes: vec![change] }));
-        let unknown_change = CallWire { timeout_ms: None, request }.encode_to_vec();
+        let unknown_change = CallWire { timeout_ms: None, group: 0, request }.encode_to_vec();
         assert_eq!(decode_call(&unknown_change).unwrap_err().committed, Committed::No);
         let error = ErrorWire { code: -9999, committed: 2, ..Default::default() };
         let unknown_code = AnswerWire { reply: Some(ReplyWire::Error(error)) }.encode_to_vec();

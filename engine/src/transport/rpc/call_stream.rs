@@ -19,6 +19,7 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::{Status, Streaming};
@@ -27,11 +28,14 @@ use super::client::Sent;
 use super::connection_event::{Answered, ConnectionEvent, Outcome};
 use super::home_cluster::{ClientLink, NodeCluster};
 use crate::cluster::Uid;
+use crate::core::answer_margin;
 use crate::error::Result;
-use crate::request::{Reply, Request, Token};
+use crate::request::{late_for_window, Reply, Request, Token};
 use crate::sys::locks::lock;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
-use crate::transport::protocol::calls_codec::{decode_answers, decode_members, encode_numbered, encode_withdrawal};
+use crate::transport::protocol::calls_codec::{
+    decode_answers, decode_members, encode_numbered, encode_overload_timeouts, encode_withdrawal,
+};
 use crate::transport::protocol::codec::MAX_REPLY;
 use crate::transport::protocol::envelope::{Envelope, Parts};
 use crate::transport::protocol::methods::{CALLS, CALLS_MESSAGE, OPEN_CALLS};
@@ -64,11 +68,37 @@ impl Caller {
     }
 }
 
+struct Queued {
+    number: u64,
+    encoded: Bytes,
+    delayed: Option<Box<Delayed>>,
+}
+
+/// A command with a timeout that has found the stream full. The node must learn how much of that time is left, or it
+/// would work for callers that have given up (S39, admission).
+struct Delayed {
+    request: Request,
+    timeout: Duration,
+    since: Instant,
+}
+
+impl Delayed {
+    /// Encodes the command with its remaining time. Returns `None` if that is too short for a definite answer.
+    fn encode(&self, number: u64) -> Option<Bytes> {
+        let margin = answer_margin(u64::try_from(self.timeout.as_micros()).unwrap_or(u64::MAX));
+        let left = self.timeout.saturating_sub(self.since.elapsed());
+        if left <= Duration::from_micros(margin) {
+            return None;
+        }
+        encode_numbered(number, &self.request, Some(left))
+    }
+}
+
 #[derive(Default)]
 struct LineState {
     next: u64,
-    /// Calls not yet handed to the connection, with their numbers. Some may have been cancelled.
-    queue: VecDeque<(u64, Bytes)>,
+    /// Calls not yet handed to the connection. Some may have been cancelled.
+    queue: VecDeque<Queued>,
     waiting: HashMap<u64, Caller>,
     /// Outcomes of calls without a task, buffered until [`Line::tell`].
     untold: Vec<Answered>,
@@ -76,9 +106,23 @@ struct LineState {
     open: usize,
     /// Calls that were sent and then cancelled.
     withdrawn: Vec<u64>,
+    /// The calls that have failed for overload in this client, and that the node has yet to hear of.
+    overload_timeouts: u32,
     /// The reason why the stream has ended.
     ended: Option<Status>,
     waker: Option<Waker>,
+}
+
+impl LineState {
+    /// Passes an answer to its caller. Returns false if none waits for it.
+    fn complete(&mut self, number: u64, answer: Result<Result<Reply>>) -> bool {
+        let Some(caller) = self.waiting.remove(&number) else { return false };
+        match caller {
+            Caller::Task { answer: to, .. } => drop(to.send(answer)),
+            Caller::Client { token, .. } => self.untold.push(Answered { token, outcome: Outcome::Answer(answer) }),
+        }
+        true
+    }
 }
 
 struct Line {
@@ -104,8 +148,13 @@ impl Line {
         let call = encode_numbered(number, request, timeout)?;
         state.next = number.wrapping_add(1);
         if state.ended.is_none() {
+            // The client's own windows keep queries and the commands of a session from filling the stream.
+            let is_plain_command = matches!(request, Request::Propose(_) | Request::ProposeInGroup(..));
+            let timeout = timeout.filter(|_| is_plain_command && state.waiting.len() >= OPEN_CALLS);
+            let delayed =
+                timeout.map(|timeout| Box::new(Delayed { request: request.clone(), timeout, since: Instant::now() }));
             state.waiting.insert(number, caller());
-            state.queue.push_back((number, call));
+            state.queue.push_back(Queued { number, encoded: call, delayed });
             wake(state);
         }
         Some(number)
@@ -130,11 +179,16 @@ impl Line {
     /// Returns everything that may be sent now, as the pieces of one message.
     fn poll_message(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<Bytes>>> {
         let mut state = lock(&self.state);
-        let LineState { queue, waiting, open, withdrawn, ended, waker, .. } = &mut *state;
+        let LineState { queue, waiting, open, withdrawn, overload_timeouts, ended, waker, .. } = &mut *state;
         if ended.is_some() {
             return Poll::Ready(None);
         }
         let (mut parts, mut bytes) = (Vec::new(), 0usize);
+        if *overload_timeouts > 0 {
+            let report = encode_overload_timeouts(std::mem::take(overload_timeouts));
+            bytes = report.len();
+            parts.push(report);
+        }
         // Send withdrawals first, because they make room for new calls.
         while bytes.saturating_add(WITHDRAWAL) <= CALLS_MESSAGE {
             let Some(number) = withdrawn.pop() else { break };
@@ -142,9 +196,16 @@ impl Line {
             bytes = bytes.saturating_add(withdrawal.len());
             parts.push(withdrawal);
         }
+        let mut too_late = Vec::new();
         while *open < OPEN_CALLS {
-            let Some((number, call)) = queue.front() else { break };
+            let Some(Queued { number, encoded, delayed }) = queue.front() else { break };
             if let Some(caller) = waiting.get_mut(number) {
+                let call = delayed.as_ref().map_or_else(|| Some(encoded.clone()), |delayed| delayed.encode(*number));
+                let Some(call) = call else {
+                    too_late.push(*number);
+                    queue.pop_front();
+                    continue;
+                };
                 bytes = bytes.saturating_add(call.len());
                 if bytes > CALLS_MESSAGE {
                     break;
@@ -154,25 +215,37 @@ impl Line {
                     Caller::Client { sent, .. } => *sent = true,
                 }
                 *open = open.saturating_add(1);
-                parts.push(call.clone());
+                parts.push(call);
             }
             queue.pop_front();
         }
         if parts.is_empty() {
             *waker = Some(cx.waker().clone());
+        }
+        if !too_late.is_empty() {
+            self.reject_late(state, too_late);
+        }
+        if parts.is_empty() {
             return Poll::Pending;
         }
         Poll::Ready(Some(parts))
     }
 
+    /// Fails commands that were never sent.
+    fn reject_late(&self, mut state: MutexGuard<'_, LineState>, numbers: Vec<u64>) {
+        for number in numbers {
+            state.complete(number, Ok(Err(late_for_window())));
+            state.overload_timeouts = state.overload_timeouts.saturating_add(1);
+        }
+        wake(state);
+        self.tell();
+    }
+
     fn answered(&self, number: u64, answer: Result<Result<Reply>>) {
         let mut state = lock(&self.state);
         // The answer may have crossed with the withdrawal of its call.
-        let Some(caller) = state.waiting.remove(&number) else { return };
-        state.open = state.open.saturating_sub(1);
-        match caller {
-            Caller::Task { answer: to, .. } => drop(to.send(answer)),
-            Caller::Client { token, .. } => state.untold.push(Answered { token, outcome: Outcome::Answer(answer) }),
+        if state.complete(number, answer) {
+            state.open = state.open.saturating_sub(1);
         }
     }
 
@@ -201,7 +274,7 @@ impl Line {
             wake(state);
         } else if state.queue.len() > state.waiting.len().saturating_mul(2).saturating_add(64) {
             let LineState { queue, waiting, .. } = &mut *state;
-            queue.retain(|(number, _)| waiting.contains_key(number));
+            queue.retain(|call| waiting.contains_key(&call.number));
         }
     }
 
@@ -329,6 +402,12 @@ impl CallStream {
         lock(&self.0.line.state).ended.is_some()
     }
 
+    pub fn report_overload_timeout(&self) {
+        let mut state = lock(&self.0.line.state);
+        state.overload_timeouts = state.overload_timeouts.saturating_add(1);
+        wake(state);
+    }
+
     /// Sends a request. `None`: it is too large for the stream, and was not sent.
     pub fn ask(&self, request: &Request, timeout: Option<Duration>, sent: &Sent) -> Option<Asked> {
         self.0.line.ask(request, timeout, sent)
@@ -358,7 +437,8 @@ mod tests {
 
     use super::*;
     use crate::error::{Committed, Error, ErrorCode};
-    use crate::transport::protocol::calls_codec::{decode_calls, ClientMessage};
+    use crate::request::Timeout;
+    use crate::transport::protocol::calls_codec::{decode_calls, decode_overload_timeouts, ClientMessage};
 
     fn propose() -> Request {
         Request::Propose(vec![7; 100].into())
@@ -440,6 +520,31 @@ mod tests {
         assert_eq!(refused.committed, Committed::No);
         line.answered(5, Ok(Err(refused)));
         assert_eq!(taken(&line), Some((vec![OPEN_CALLS as u64], vec![])));
+    }
+
+    #[test]
+    fn s39_a_command_that_waits_for_a_full_stream_loses_that_time() {
+        let (line, hour) = (line(), Duration::from_secs(3600));
+        let _open: Vec<_> = (0..OPEN_CALLS).map(|_| line.ask(&propose(), None, &Sent::default())).collect();
+        let [mut late, _in_time] =
+            [Duration::ZERO, hour].map(|left| line.ask(&propose(), Some(left), &Sent::default()).unwrap());
+        while taken(&line).is_some() {}
+
+        line.answered(0, Ok(Ok(Reply::Done)));
+        let next_message = || match line.poll_message(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Some(parts)) => parts.concat(),
+            _ => panic!("no message"),
+        };
+        let mut timeouts = Vec::new();
+        let mut note = |said| {
+            let ClientMessage::Call { call: Ok((_, Timeout::After(left))), .. } = said else { panic!("{said:?}") };
+            timeouts.push(left);
+            Ok(())
+        };
+        decode_calls(&next_message(), &mut note).unwrap();
+        assert!(matches!(timeouts[..], [left] if left < hour));
+        assert!(late.answered.try_recv().unwrap().unwrap().unwrap_err().is_overload_timeout() && !late.sent.get());
+        assert_eq!(decode_overload_timeouts(&next_message()), Some(1));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::budget::{CallAccount, PER_CALL};
 use crate::error::{Error, ErrorCode, Result};
 use crate::protobuf_fields::Malformed;
 use crate::request::{Request, Timeout};
-use crate::transport::protocol::calls_codec::{decode_calls, encode_members, ClientMessage};
+use crate::transport::protocol::calls_codec::{decode_calls, decode_overload_timeouts, encode_members, ClientMessage};
 use crate::transport::protocol::envelope::{Open, OVERHEAD};
 use crate::transport::protocol::methods::{refuse, CALLS_MESSAGE, OPEN_CALLS};
 use crate::transport::protocol::reply_body::{respond, Framing, HttpAnswer};
@@ -90,6 +90,9 @@ impl CallReader {
         loop {
             self.answers.room().await;
             let Some(message) = self.calls.message().await? else { return Ok(()) };
+            if let Some(count) = decode_overload_timeouts(&message) {
+                self.gate.report_overload_timeouts(count);
+            }
             decode_calls(&message, &mut |said| match said {
                 ClientMessage::Call { number, bytes, call } => self.take(number, bytes, call),
                 ClientMessage::Withdrawn { number } => {

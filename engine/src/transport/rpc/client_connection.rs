@@ -57,6 +57,11 @@ impl ClientConnection {
         self.stream.as_ref()?.submit(token, request, timeout)
     }
 
+    /// Tells the node that a call has failed for overload in this client.
+    pub fn report_overload_timeout(&self) {
+        self.stream.iter().for_each(CallStream::report_overload_timeout);
+    }
+
     /// Hands a request from [`Self::submit`] over to a task. Returns `None` if its outcome is already queued for
     /// the client.
     pub fn adopt(&self, number: u64) -> Option<Asked> {

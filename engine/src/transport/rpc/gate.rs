@@ -40,6 +40,13 @@ impl Gate {
         }
     }
 
+    /// Passes on the number of calls that have failed in the client, unless it may make no calls at all.
+    pub fn report_overload_timeouts(&self, count: u32) {
+        if self.caller.may_read() {
+            let _ = self.shared.incoming.send(Incoming::OverloadTimeouts(count));
+        }
+    }
+
     /// Submits a request and waits for the reply.
     pub async fn ask(&self, request: Request, timeout: Timeout) -> Result<Reply> {
         let (answer, answered) = oneshot::channel();

@@ -42,9 +42,11 @@ impl Action<'_> {
         };
         match request {
             Request::Read | Request::Query(_) | Request::Status => (Role::ReadOnly, "read"),
-            Request::Propose(_) | Request::ProposeInSession(..) | Request::OpenSession | Request::CloseSession(_) => {
-                (Role::Client, "write")
-            }
+            Request::Propose(_)
+            | Request::ProposeInGroup(..)
+            | Request::ProposeInSession(..)
+            | Request::OpenSession
+            | Request::CloseSession(_) => (Role::Client, "write"),
             Request::ReserveId { .. } | Request::Join { .. } | Request::ChangeMembers(_) | Request::Leave => {
                 (Role::Admin, "change the members")
             }

@@ -148,6 +148,8 @@ pub enum Incoming {
     },
     ReadLog(ChunkRequest),
     Backup(BackupRequest),
+    /// This many calls have failed for overload in a client, before it could send them.
+    OverloadTimeouts(u32),
     /// A request from a client or a joining node. `answer.is_closed()` means that the caller has stopped waiting.
     Call {
         client: Account,

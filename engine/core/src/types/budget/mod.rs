@@ -60,6 +60,18 @@ pub(crate) fn limit_for(bytes: u64, setting: u64) -> u64 {
     setting.saturating_add(headroom)
 }
 
+/// Returns by how much light callers may exceed a limit that others have filled (S39, admission).
+pub(crate) fn light_reserve(setting: u64) -> u64 {
+    setting / 8
+}
+
+/// Whether a caller that would have `own` bytes may use that reserve, while all callers have `used` bytes. It gets at
+/// most half of what is left, so there is always room for a lighter caller.
+pub(crate) fn fits_light_reserve(own: u64, used: u64, setting: u64) -> bool {
+    let left = light_reserve(setting).saturating_sub(used.saturating_sub(setting));
+    own <= left / 2
+}
+
 fn with_copies(bytes: usize) -> usize {
     bytes.saturating_mul(COPIES + 1)
 }
