@@ -32,7 +32,7 @@ use crate::request::Request;
 /// The expected rights, written independently of the code. Each row adds to those before it.
 const RIGHTS: [(&str, &str); 4] = [
     ("read-only", "Read Query Status py:GetPeers py:DebugNode"),
-    ("client", "Propose ProposeInSession OpenSession CloseSession py:Propose"),
+    ("client", "Propose ProposeInGroup ProposeInSession OpenSession CloseSession py:Propose"),
     (
         "admin",
         "ReserveId Join ChangeMembers Leave TransferLeader StepDown SetVersion SetQuota Verify Repair Snapshot \
