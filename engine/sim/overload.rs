@@ -189,7 +189,12 @@ fn s39_a_lone_burst_succeeds_although_its_estimates_are_too_high() {
 
         let costs = [vec![cost_ms * MILLI; costly], vec![10; cheap]].concat();
         let send = |cost| propose(&mut world, follower, cost, Some(timeout_ms * MILLI));
-        for token in costs.into_iter().map(send).collect::<Vec<_>>() {
+        let tokens: Vec<_> = costs.into_iter().map(send).collect();
+        // A few commands with more time are no reason to reject the burst.
+        for _ in 0..cheap / 20 {
+            propose(&mut world, follower, 10, None);
+        }
+        for token in tokens {
             assert_succeeds(&mut world, token, case);
         }
     }

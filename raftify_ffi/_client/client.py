@@ -174,7 +174,9 @@ class RaftServiceClient:
     ) -> list[Any]:
         """Replicates several commands, and returns their results in the same order, like `Raft.propose_many`.
 
-        The commands are sent in order, but one that is retried may be applied after later ones.
+        The commands are sent in order, but one that is retried may be applied after later ones. A client has at
+        most 4,096 calls in flight, and 1,024 in its session. Under overload, the part of a batch that waits for
+        that limit can fail alone. The error's `committed` is then None.
         """
         refuse_inside_store("propose_many()")
         outbox, timeout = await self._caller.open_outbox(in_session=False, timeout=timeout)

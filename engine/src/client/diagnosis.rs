@@ -171,15 +171,15 @@ impl History {
         // If the other followers fail to forward too, the cause is the leader.
         let followers = || alternatives().filter(|other| !other.is_leader);
         let fails_alone = followers().next().is_none() || followers().any(|other| other.is_forwarding != Some(false));
+        // An idle follower may never have received the command.
         let serves_commands = node.is_leader || has_backlog || has_advanced;
         // Without entries to apply, a hung application does not fall behind.
         let serves_queries =
             has_backlog || seen.has_served || alternatives().all(|other| other.is_blocked == Some(true));
         Diagnosis {
             commands: match node.is_forwarding {
-                Some(true) => Condition::Working,
                 Some(false) if fails_alone => Condition::Failing,
-                None if serves_commands => Condition::Working,
+                Some(true) | None if serves_commands => Condition::Working,
                 _ => Condition::Unclear,
             },
             queries: match node.is_blocked {
@@ -228,14 +228,14 @@ mod tests {
         let unanswered = Report { is_forwarding: Some(false), ..idle };
         let cut_off = Report { is_in_contact: false, ..idle };
         for (case, node, other, commands, queries) in [
-            ("idle follower", idle, idle, Working, Working),
+            ("idle follower", idle, idle, Unclear, Working),
             ("idle leader", Report { is_leader: true, ..idle }, idle, Working, Working),
             ("all in one slow command", follower(5, 6), follower(5, 6), Working, Working),
             ("larger batch", follower(5, 90), follower(50, 90), Working, Working),
             ("hung in a command", follower(5, 6), follower(6, 6), Failing, Failing),
             ("receives no entries", idle, follower(6, 6), Failing, Failing),
-            ("blocked", blocked, idle, Working, Blocked),
-            ("all blocked", blocked, blocked, Working, Working),
+            ("blocked", blocked, idle, Unclear, Blocked),
+            ("all blocked", blocked, blocked, Unclear, Working),
             ("lost forward", unanswered, idle, Failing, Working),
             ("lost forward of the only follower", unanswered, Report { is_leader: true, ..idle }, Failing, Working),
             ("the leader answers no follower", unanswered, unanswered, Unclear, Working),

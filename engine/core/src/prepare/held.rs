@@ -156,9 +156,9 @@ impl HeldCommands {
         self.ready.iter().filter_map(|(caller, tickets)| Some((*caller, *tickets.first()?)))
     }
 
-    /// Returns the last ready command of each caller.
-    pub fn tails(&self) -> impl Iterator<Item = &Held> {
-        self.ready.values().filter_map(|tickets| self.get(*tickets.last()?))
+    /// Returns the arrival with which the newest third of the commands begins.
+    pub fn start_of_newest_third(&self) -> Option<Arrival> {
+        self.all.values().nth_back(self.all.len() / 3).map(|command| command.arrival)
     }
 
     pub fn head_of(&self, caller: Caller) -> Option<Ticket> {

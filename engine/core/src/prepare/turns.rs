@@ -1,5 +1,6 @@
 //! Chooses the held commands that go next (S39, admission), and logs them without a round if none needs a verdict.
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -26,6 +27,8 @@ struct Selection<'a> {
     now: Micros,
     /// Whether commands run in the prepare step, and so must finish by its deadline.
     runs_in_step: bool,
+    /// Looked up on demand, because that walks the queue.
+    newest_third: OnceCell<Option<Arrival>>,
     admitted: Vec<Ticket>,
     too_late: Vec<Ticket>,
     abandoned: Vec<Ticket>,
@@ -91,18 +94,21 @@ impl Selection<'_> {
         Some(decision)
     }
 
-    /// Whether to fail a command before its deadline. That rests on estimates, so it must gain something: either a later
-    /// command can use the time, or the time for a lone burst is over.
+    /// Whether to fail a command before its deadline. That rests on estimates, so it must gain something: either a
+    /// third of the queue has later deadlines and can use the time, or the time for a lone burst is over.
     fn is_too_late(&mut self, held: &HeldCommands, command: Candidate, arrival: Arrival, end: Micros) -> bool {
         if !self.control.has_waited_long(arrival, end) {
             return false;
         }
-        let has_successor = || held.tails().any(|other| other.arrival.outlasts(arrival));
+        let has_successors = || {
+            let newer = self.newest_third.get_or_init(|| held.start_of_newest_third());
+            newer.is_some_and(|newer| newer.outlasts(arrival))
+        };
         if self.control.lacks_time(command.caller, held.group(command.caller).count(), arrival, end) {
-            return self.now >= arrival.burst_deadline() || has_successor();
+            return self.now >= arrival.burst_deadline() || has_successors();
         }
         // It would wait for an empty log, which leaves the state machine idle.
-        !self.allowance.is_used_up() && self.allowance.may_be_late(command) && has_successor()
+        !self.allowance.is_used_up() && self.allowance.may_be_late(command) && has_successors()
     }
 }
 
@@ -141,6 +147,7 @@ impl PrepareStep {
             allowance: self.admission.allowance(last_index),
             now: local.now,
             runs_in_step: local.config.prepare == PrepareMode::Always && has_prepare_format(local),
+            newest_third: OnceCell::new(),
             admitted: Vec::new(),
             too_late: Vec::new(),
             abandoned: Vec::new(),
