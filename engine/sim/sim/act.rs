@@ -53,6 +53,12 @@ pub enum Act {
         #[serde(default)]
         once: bool,
     },
+    /// A node proposes commands that the leader admits together (S39, admission).
+    ProposeBatch {
+        node: u64,
+        first: u64,
+        count: u64,
+    },
     Read {
         node: u64,
         timeout: Timeout,
@@ -306,6 +312,7 @@ impl Act {
         !matches!(
             self,
             Act::Propose { .. }
+                | Act::ProposeBatch { .. }
                 | Act::Read { .. }
                 | Act::Cancel { .. }
                 | Act::Snapshot { .. }

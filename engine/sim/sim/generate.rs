@@ -215,7 +215,13 @@ impl World {
             Kind::Isolate | Kind::IsolateLeader | Kind::Halves | Kind::OneWay | Kind::Link | Kind::Bridge => {
                 let links = self.draw_links(kind, leading);
                 let breaks = self.draws.faults.chance(0.6);
-                Act::Cut { links, long, gap: 0, times: 1, breaks }
+                let cut = Act::Cut { links, long, gap: 0, times: 1, breaks };
+                if kind == Kind::IsolateLeader && long % 2 == 0 {
+                    // Admission would otherwise keep the leader's uncommitted log short.
+                    let first = self.clients.next_command + 1;
+                    return vec![cut, Act::ProposeBatch { node: leading, first, count: 100 }];
+                }
+                cut
             }
             Kind::Flapping => {
                 let shape = pick(rng, &[Kind::Isolate, Kind::IsolateLeader, Kind::Halves, Kind::OneWay, Kind::Link]);

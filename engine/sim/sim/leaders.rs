@@ -97,9 +97,8 @@ impl World {
     fn changes_explained_by(&self, act: &Act) -> u64 {
         let timeouts = |long: u64| long / self.election_timeout();
         match *act {
-            Act::Propose { .. } | Act::Read { .. } | Act::Cancel { .. } | Act::Snapshot { .. } | Act::Verify { .. } => {
-                0
-            }
+            Act::Propose { .. } | Act::ProposeBatch { .. } | Act::Read { .. } => 0,
+            Act::Cancel { .. } | Act::Snapshot { .. } | Act::Verify { .. } => 0,
             Act::Jump { .. } | Act::Copy { .. } | Act::Corrupt { .. } | Act::Reserve { .. } => 0,
             Act::Cut { long, times, .. } => times * (2 + timeouts(long) / 2),
             Act::CutLeaders { count, .. } => 2 * count,

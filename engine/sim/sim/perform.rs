@@ -39,6 +39,10 @@ impl World {
                     self.propose_in_session(retry);
                 }
             }
+            Act::ProposeBatch { node, first, count } => {
+                self.clients.next_command = self.clients.next_command.max(first + count - 1);
+                self.propose_batch(node, first..first + count);
+            }
             Act::Read { node, timeout } => {
                 self.read(node, timeout);
             }

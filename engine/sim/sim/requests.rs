@@ -69,6 +69,18 @@ impl World {
         Some(token)
     }
 
+    pub(super) fn propose_batch(&mut self, node: u64, commands: std::ops::Range<u64>) -> Option<()> {
+        let timeout = Some(2_000_000);
+        let mut batch = Vec::new();
+        for command in commands {
+            let op = Op::Propose(Retry::of(node, command, 0, timeout, 0));
+            self.ask_by(node, op, timeout, |_, token| batch.push((token, machine::encode(command, 0).into())))?;
+            self.oracle.history.write(command);
+        }
+        self.life(self.place(node)?)?.core.propose(batch, timeout);
+        Some(())
+    }
+
     pub fn read(&mut self, id: u64, timeout: Option<u64>) -> Option<Token> {
         let floor = self.oracle.floor;
         let token = self.ask(id, Op::Read(floor), Request::Read, timeout)?;
