@@ -347,13 +347,16 @@ fn s42_an_idle_follower_counts_as_fast_only_if_it_is() {
 }
 
 #[test]
-fn s42_planned_restarts_do_not_delay_the_return_of_a_preferred_voter() {
-    let mut world = started(1, Profile { priorities: vec![9], ..profile(3) });
-    for _ in 0..5 {
-        stop(&mut world, 1);
-        world.start(1);
-        assert!(world.run_until_so(8 * SECOND, |w| w.leader() == Some(1)));
-        world.run_for(6 * SECOND);
+fn s42_planned_restarts_do_not_delay_the_return_of_a_preferred_voter_but_a_loop_does() {
+    for (uptime, quick_returns) in [(35 * SECOND, 4), (10 * SECOND, 1)] {
+        let mut world = started(1, Profile { priorities: vec![9], ..profile(3) });
+        let returns_quickly = |_: &u32| {
+            world.run_for(uptime);
+            stop(&mut world, 1);
+            world.start(1);
+            world.run_until_so(8 * SECOND, |w| w.leader() == Some(1))
+        };
+        assert_eq!((0..4).take_while(returns_quickly).count(), quick_returns);
     }
 }
 

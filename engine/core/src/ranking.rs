@@ -203,8 +203,11 @@ impl Ranking {
     }
 
     /// A planned restart of a preferred leader must not delay its return, as a crash does.
-    pub fn leader_is_stopping(&mut self, local: &Local) {
-        self.backoff.reset_priority_if_calm_for(local.now, steady_time(local));
+    pub fn leader_is_stopping(&mut self, local: &Local, peers: &PeerTable) {
+        let is_not_preferred = |id| peers.report(id).is_some_and(|report| report.priority <= local.config.priority);
+        if other_voters(local).all(is_not_preferred) {
+            self.backoff.reset_priority_if_calm(local.now);
+        }
     }
 
     pub fn leader_changed(&mut self, consensus: &Consensus, peers: &PeerTable) {

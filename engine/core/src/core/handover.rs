@@ -46,7 +46,7 @@ impl Core {
     pub(super) fn note_planned_stop(&mut self) {
         let levels = self.transfers.ranking.backoff.levels();
         if self.is_leader() {
-            self.transfers.ranking.leader_is_stopping(&self.local);
+            self.transfers.ranking.leader_is_stopping(&self.local, &self.peers);
         }
         if self.transfers.ranking.backoff.levels() != levels {
             self.send_reports();

@@ -13,6 +13,8 @@ const MAX_SPEED_LEVEL: u32 = 6;
 const MAX_PRIORITY_LEVEL: u32 = 10;
 /// The levels fall by one whenever a leader has had no reason to hand over for this long.
 const DECAY_INTERVAL_US: Micros = 600_000_000;
+/// A leader that stops sooner may be in a restart loop.
+const PLANNED_STOP_AFTER_US: Micros = 30_000_000;
 
 #[derive(Default)]
 pub(crate) struct Backoff {
@@ -75,9 +77,9 @@ impl Backoff {
         cause > self.levels.last_cause() || is_much_slower || !self.is_waiting(now)
     }
 
-    /// Forgets the handovers for priority if this leader has had no reason to hand over for `time`.
-    pub(super) fn reset_priority_if_calm_for(&mut self, now: Micros, time: Micros) {
-        if self.levels.priority > 0 && now.saturating_sub(self.calm_since) >= time {
+    /// Forgets the handovers for priority if this leader has had no reason to hand over for a while.
+    pub(super) fn reset_priority_if_calm(&mut self, now: Micros) {
+        if self.levels.priority > 0 && now.saturating_sub(self.calm_since) >= PLANNED_STOP_AFTER_US {
             self.set(now, self.levels.speed, 0);
         }
     }
