@@ -43,7 +43,7 @@ MOVED: Final = {
     "_replicated.replicated": "_replicated.definition.replicated",
     "_replicated.signature": "_replicated.definition.signature",
     "_replicated.state_id": "_replicated.definition.state_id",
-    "_replicated.versions.code_hashes": "_replicated.releases.code_hashes",
+    "_replicated.versions.code_hashes": "_replicated.releases.hashing.code_hashes",
     "_replicated.versions.inactive_fields": "_replicated.machine.inactive_fields",
     "_replicated.versions.releases": "_replicated.releases.comparison",
     "_sql._database": "_sql.client.database",

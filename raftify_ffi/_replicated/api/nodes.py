@@ -3,9 +3,9 @@
 from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine, machine_of
 from ..machine.queries import answer_local_query
-from ..releases.code_hashes import DEFAULT_PREFIX, Fingerprint, hook_name, shown_name
 from ..releases.comparison import Comparison, Release, release_of, unused_upgrade
-from ..releases.fingerprint import fingerprint_of
+from ..releases.hashing.code_hashes import DEFAULT_PREFIX, Fingerprint, hook_name, shown_name
+from ..releases.hashing.fingerprint import fingerprint_of
 from ..size.estimate import TIME_SHARE, StateSize
 from ..versions.preflight import needs_carry_over
 from ..versions.schema import Change, listed

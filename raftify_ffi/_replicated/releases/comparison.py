@@ -8,7 +8,7 @@ import msgspec
 
 from ..definition.interface import Interface
 from ..versions.schema import Change, Schema, schema_changes, schema_of
-from .code_hashes import DEFAULT_PREFIX, UPGRADE, Fingerprint, shown_name
+from .hashing.code_hashes import DEFAULT_PREFIX, UPGRADE, Fingerprint, shown_name
 
 
 class Release(msgspec.Struct):

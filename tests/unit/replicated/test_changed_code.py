@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.releases.fingerprint import Body, Fingerprint, fingerprint_of
+from raftify_ffi._replicated.releases.hashing.fingerprint import Body, Fingerprint, fingerprint_of
 from raftify_ffi.kit import SharedState
 from support.running.source_modules import module_of
 

@@ -8,9 +8,9 @@ import pytest
 
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.releases.code_hashes import Body, Fingerprint
 from raftify_ffi._replicated.releases.comparison import Comparison, Release, release_of
-from raftify_ffi._replicated.releases.fingerprint import fingerprint_of
+from raftify_ffi._replicated.releases.hashing.code_hashes import Body, Fingerprint
+from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 

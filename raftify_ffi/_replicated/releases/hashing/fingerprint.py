@@ -20,17 +20,17 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from ..._util.canonical import ordered
-from ..codec.added_values import types_within
-from ..codec.annotations import kind_at
-from ..codec.values import Codec
-from ..definition.interface import ALARM_HANDLER, Interface
-from ..definition.layout import Part
-from ..definition.replicated import layout_of
-from ..definition.signature import Signature
-from ..definition.upgrades import has_upgrade
-from ..machine.code_checks import command_name
-from ..versions.preflight import is_upgrade_called
+from ...._util.canonical import ordered
+from ...codec.added_values import types_within
+from ...codec.annotations import kind_at
+from ...codec.values import Codec
+from ...definition.interface import ALARM_HANDLER, Interface
+from ...definition.layout import Part
+from ...definition.replicated import layout_of
+from ...definition.signature import Signature
+from ...definition.upgrades import has_upgrade
+from ...machine.code_checks import command_name
+from ...versions.preflight import is_upgrade_called
 from .application import Application
 from .code_hashes import DEFAULT_PREFIX, UPGRADE, Body, Fingerprint, hook_name, short_hash
 from .code_walk import VersionWalk, Walk, any_constant, plain_constant

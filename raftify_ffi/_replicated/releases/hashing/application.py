@@ -10,10 +10,10 @@ from typing import Any, Final
 
 import msgspec
 
-from ..._util.module_origins import is_installed, is_standard
-from ..codec.added_values import types_within
-from ..definition.interface import Interface
-from ..definition.replicated import layout_of
+from ...._util.module_origins import is_installed, is_standard
+from ...codec.added_values import types_within
+from ...definition.interface import Interface
+from ...definition.replicated import layout_of
 
 PACKAGE: Final = __name__.partition(".")[0]
 

@@ -23,14 +23,14 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from ..codec.additions import ADDED_MEMBERS, marked_fields
-from ..codec.compare import field_names, is_immutable
-from ..codec.defaults import equals_default, is_constant_factory
-from ..definition.interface import ALARM_HANDLER
-from ..definition.layout import Layout
-from ..definition.methods import Method
-from ..definition.replicated import layout_of
-from ..versions.sources import source_of, syntax_of
+from ...codec.additions import ADDED_MEMBERS, marked_fields
+from ...codec.compare import field_names, is_immutable
+from ...codec.defaults import equals_default, is_constant_factory
+from ...definition.interface import ALARM_HANDLER
+from ...definition.layout import Layout
+from ...definition.methods import Method
+from ...definition.replicated import layout_of
+from ...versions.sources import source_of, syntax_of
 from .application import PACKAGE, Application
 from .code_hashes import (
     BYTECODE_PREFIX,
