@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from .._bridge.recording import Recording, recorded
 from .._errors import InvalidArgument
 from .._model.config import DOWNTIME_PREFIX
 from .._replicated.api.nodes import Change, Comparison
 from .._replicated.api.stored import shown
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
-from ._recording import Recording, recorded
 from ._replay_log import Replayed, ReplayLog
 from ._states import contrasted
 from ._worker import Setup

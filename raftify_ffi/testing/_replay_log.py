@@ -12,9 +12,9 @@ import msgspec
 
 from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
+from .._bridge.recording import Recording
 from .._errors import Refused
 from ._alone import Alone
-from ._recording import Recording
 from ._states import State
 
 

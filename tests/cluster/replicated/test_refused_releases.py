@@ -26,11 +26,11 @@ from raftify_ffi import (
     Refused,
     WrongDirectory,
 )
+from raftify_ffi._bridge.recording import recorded
 from raftify_ffi._model.call_format import split_expected
 from raftify_ffi._node.changed_code import CodeWatch
 from raftify_ffi._replicated.machine import next_state
 from raftify_ffi.testing import RaftClusters
-from raftify_ffi.testing._recording import recorded
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 from support.harness import QUICK_ELECTIONS, free_addrs, peer_list, quick_config
 from support.polling import TIMEOUT, until

@@ -13,10 +13,10 @@ from msgspec import msgpack
 
 from raftify_ffi import Applied, ApplyError, CorruptData, Raft, RaftServiceClient, Refused
 from raftify_ffi._apply.byte_store import ByteStore
+from raftify_ffi._bridge.recording import Recording, recorded
 from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._model.prepare import Fragment, PrepareBatch, Verdict
 from raftify_ffi._model.store_interface import Store
-from raftify_ffi.testing._recording import Recording, recorded
 from support.faults.lossy_link import Counter, LossyWay, behind_a_lossy_way
 from support.harness import free_addrs, quick_config
 from support.polling import until

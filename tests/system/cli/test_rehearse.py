@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from raftify_ffi.testing._recording import recorded
+from raftify_ffi._bridge.recording import recorded
 from support.faults.lossy_link import Counter, behind_a_lossy_way
 from support.harness import LoopCluster
 from support.running.cli_runner import raftify_cli

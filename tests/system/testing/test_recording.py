@@ -5,7 +5,7 @@ import tempfile
 import pytest
 
 from raftify_ffi import DiskFull
-from raftify_ffi.testing._recording import recorded
+from raftify_ffi._bridge.recording import recorded
 from support.harness import QUICK_ELECTIONS, one_node
 from support.state_machines.stores import KeyValue
 
