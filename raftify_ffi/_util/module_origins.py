@@ -8,12 +8,22 @@ from __future__ import annotations
 import functools
 import sys
 import sysconfig
+from collections.abc import Container
 from typing import Final
 
 from .package_files import IS_FROZEN, PACKAGE_DIR
 
 #: The packages that were installed when the program was frozen. The hook for PyInstaller writes this file.
 FROZEN_LIST: Final = PACKAGE_DIR / "installed_packages.txt"
+_LIBRARY: Final = __name__.partition(".")[0]
+
+
+def is_application(module: str, file: str | None, own_packages: Container[str]) -> bool:
+    """`own_packages` are those of the application's classes, which count even if they are installed."""
+    package = module.partition(".")[0]
+    if package == _LIBRARY or is_standard(package, file):
+        return False
+    return package in own_packages or not is_installed(package, file)
 
 
 def is_standard(package: str, file: str | None) -> bool:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 from msgspec import msgpack
 
 from ..._legacy.format_1_messages import message_in
+from ..._util.imported_files import record_imported_files
 from ..codec import additions
 from ..codec.annotations import NOT_STATE_ADVICE, Kind
 from ..codec.compare import is_immutable
@@ -397,7 +398,10 @@ class Replicated:
         # Types defined in the enclosing function are only visible there.
         cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {}, set())
         # Applications get their errors now. The library's own classes have none, and are inspected on first use.
-        if cls.__module__.startswith("raftify_ffi.") or open_parameters(cls):
+        if cls.__module__.startswith("raftify_ffi."):
+            return
+        record_imported_files(cls)
+        if open_parameters(cls):
             return
         try:
             # The `since=` markers of a part refer to versions of the class that contains it.

@@ -1,0 +1,258 @@
+"""The digests of an application's source: what they cover, what they ignore, and when they are unknown."""
+
+from __future__ import annotations
+
+import importlib
+import py_compile
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftify_ffi._replicated.machine.machine import machine_of
+from raftify_ffi._replicated.releases.source_digests import SourceChange, SourceDigests, listed_edits
+from raftify_ffi._replicated.releases.source_reader import source_digests_of
+from raftify_ffi._replicated.releases.source_syntax import digest_module
+
+BILLING = """
+from raftify_ffi import Replicated, command, query, query as read
+from .rules import *
+from .plugins import *
+
+class Billing(Replicated):
+    total: int = 0
+
+    @command
+    def bill(self, net: int) -> None:
+        from outlet.lazy.deep import rates
+        self.total += net
+
+    @query
+    def show(self) -> int:
+        return self.total
+    #method
+
+class Other(Billing): ...
+
+def make():
+    class Local(Billing): ...
+    return Local
+"""
+RULES = """
+import functools
+import msgspec
+FEE = 19
+TAX = 7
+FEES = {}
+FEES["card"] = 101
+FEES.update(cash=102)
+
+@functools.singledispatch
+def price(value): ...
+@price.register(int)
+def _(value): return 103
+@price.register(str)
+def _(value): return 104
+
+class Rate:
+    @property
+    def value(self): return 105
+    @value.setter
+    def value(self, new): self.new = 106
+
+try:
+    import outlet_optional
+except ImportError:
+    def fallback(): return 107
+if FEE:
+    LOW = 1
+HIGH = 2
+"""
+FILES = {
+    "billing.py": BILLING,
+    "rules.py": RULES,
+    "plugins/__init__.py": "__all__ = ['vat']",
+    "plugins/vat.py": "from .. import billing\nRATE = 108",
+    "lazy/deep/rates.py": "RATE = 109",
+    "unused.py": "RATE = 110",
+}
+QUERY = "@query\n    def get(self) -> int: return 1"
+
+
+def write(root: Path, edits: dict[str, str] | None = None) -> Path:
+    for name, text in FILES.items():
+        for old, new in (edits or {}).items():
+            text = text.replace(old, new)
+        file = root / "outlet" / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+    return root
+
+
+@contextmanager
+def imported(root: Path | str) -> Iterator[Any]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(root)
+        try:
+            yield importlib.import_module("outlet.billing")
+        finally:
+            for name in [name for name in sys.modules if name.partition(".")[0] == "outlet"]:
+                del sys.modules[name]
+
+
+def of_class(cls: Any, known: SourceDigests | None = None) -> SourceDigests:
+    return source_digests_of(machine_of(cls()).declared, known)
+
+
+def digests(root: Path | str, known: SourceDigests | None = None) -> SourceDigests:
+    with imported(root) as module:
+        return of_class(module.Billing, known)
+
+
+@pytest.fixture
+def old(tmp_path: Path) -> SourceDigests:
+    stored = msgspec.json.encode(digests(write(tmp_path / "old")))
+    return msgspec.json.decode(stored, type=SourceDigests)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "edit"),
+    [
+        ("+= net", "-= net", "`outlet.billing.Billing.bill` was edited"),
+        ("return self.total", "return 0", "`outlet.billing.Billing.show` was edited"),
+        ("#method", "def get(self): ...", "`outlet.billing.Billing.get` was added"),
+        ("19", "19.0", "`outlet.rules.FEE` was edited"),
+        ("TAX = 7", "", "`outlet.rules.TAX` was removed"),
+        ("TAX = 7", "TAX = 7\nclass New:\n    x = 1", "`outlet.rules.New` was added"),
+        ("101", "0", "`outlet.rules.FEES` was edited"),
+        ("102", "0", "`FEES.update(…)` in `outlet.rules` was edited"),
+        ("103", "0", "`@price.register` in `outlet.rules` was edited"),
+        ("104", "0", "`@price.register` in `outlet.rules` was edited"),
+        ("105", "0", "`outlet.rules.Rate.value` was edited"),
+        ("106", "0", "`outlet.rules.Rate.value` was edited"),
+        ("107", "0", "`outlet.rules.fallback` was edited"),
+        ("108", "0", "`outlet.plugins.vat.RATE` was edited"),
+        ("109", "0", "`outlet.lazy.deep.rates.RATE` was edited"),
+        ("109", "not valid (", "the module `outlet.lazy.deep.rates` was edited"),
+        ("import msgspec", "import json", "the imports of `outlet.rules` were edited"),
+        ("FEE = 19\nTAX = 7", "TAX = 7\nFEE = 19", "statements in `outlet.rules` were moved"),
+        ("HIGH", "    HIGH", "statements in `outlet.rules` were moved"),
+    ],
+)
+def test_an_edit_is_named(old: SourceDigests, tmp_path: Path, before: str, after: str, edit: str) -> None:
+    new = digests(write(tmp_path / "new", {before: after}), known=old)
+    assert (new.change_from(old), new.edits_from(old)) == (SourceChange.EDITED, [edit])
+
+
+def test_only_the_imported_modules_of_the_application_count(old: SourceDigests) -> None:
+    names = {"", "outlet.rules", "outlet.plugins", "outlet.plugins.vat", "outlet.lazy.deep.rates"}
+    assert old.modules.keys() == names
+
+
+def test_reading_imports_nothing_and_ignores_what_is_imported(old: SourceDigests, tmp_path: Path) -> None:
+    with imported(write(tmp_path / "new")) as module:
+        assert of_class(module.Other).id
+        assert "outlet.lazy" not in sys.modules
+        importlib.import_module("outlet.lazy.deep.rates")
+        importlib.import_module("outlet.unused")
+        assert of_class(module.Billing) == old
+
+
+def test_the_same_source_may_be_installed_or_zipped(old: SourceDigests, tmp_path: Path) -> None:
+    root = write(tmp_path / "site-packages")
+    (root / "outlet" / "__init__.py").touch()
+    assert digests(shutil.make_archive(str(tmp_path / "app"), "zip", root)) == old
+    assert digests(root) == old
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        '"""Text."""\ndef f(a, b,):  # why\n\t"More."\n\tdel (a, b)\n\treturn (u"é" "x", 0x10)\n'.encode(),
+        "def f(a, b):\r\n del a, b\r\n return 'éx', 16".encode("utf-8-sig"),
+        "# coding: latin-1\ndef f(a, b): del a, b; return 'éx', 16".encode("latin-1"),
+    ],
+)
+def test_layout_comments_and_encoding_are_ignored(data: bytes) -> None:
+    assert digest_module(data).digest == digest_module(b"def f(a, b): del a, b; return '\\xe9x', 16").digest
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_digest_is_the_same_on_every_python_and_in_every_release() -> None:
+    source = rf"""{RULES}
+TEXT = f"a{{FEE!r:>{{TAX}}}}" "b" f"{{FEE=}}{{TAX:}}{{TAX:.2f}}" "\d\U0001fae8"
+LONG = {" + ".join(["1"] * 500)}
+async def run(a, /, *b, c=None, **d):
+    match a:
+        case [None, *_] | {{"k": False}}: return {{**d, 1: lambda: b[1:]}}
+"""
+    assert digest_module(source.encode()).digest == "a862f74ba926"
+
+
+@pytest.mark.parametrize("decorator", ["@query", "@query()", "@read"])
+def test_an_added_query_shows_in_a_short_form(old: SourceDigests, tmp_path: Path, decorator: str) -> None:
+    new = digests(write(tmp_path / "new", {"#method": QUERY.replace("@query", decorator)}))
+    assert new.change_from(old.within(100)) is SourceChange.QUERIES_ADDED
+    assert old.change_from(new.within(100)) is SourceChange.QUERIES_REMOVED
+
+
+@pytest.mark.parametrize("edits", [{"19": "21"}, {"return self.total": "return 0"}, {"def get": "def show"}])
+def test_an_added_query_hides_no_other_edit(old: SourceDigests, tmp_path: Path, edits: dict[str, str]) -> None:
+    new = digests(write(tmp_path / "new", {"#method": QUERY} | edits))
+    assert new.change_from(old) is SourceChange.EDITED
+
+
+def test_a_short_form_fits_and_names_no_wrong_edit(old: SourceDigests, tmp_path: Path) -> None:
+    new = digests(write(tmp_path / "new", {"19": "21"}))
+    edits = set()
+    for limit in range(30, 2000, 7):
+        short = old.within(limit)
+        assert len(msgspec.json.encode(short)) <= limit
+        assert short.change_from(old) is SourceChange.SAME
+        edits.update(new.edits_from(short), short.edits_from(new))
+    assert edits == {"the source was edited", "the module `outlet.rules` was edited", "`outlet.rules.FEE` was edited"}
+
+
+def test_a_long_list_of_edits_is_shortened() -> None:
+    assert listed_edits("abcdefghij") == "a, b, c, d, e, f, g, h, and 2 more"
+
+
+def test_two_classes_of_one_module_differ(tmp_path: Path) -> None:
+    with imported(write(tmp_path)) as module:
+        edits = of_class(module.Other).edits_from(of_class(module.Billing))
+    assert edits == ["the class `Other` replaces `Billing`"]
+
+
+def assert_unknown(source: SourceDigests, reason: str) -> None:
+    assert source.change_from(source) is SourceChange.UNKNOWN
+    assert reason in source.unknown_reason
+
+
+def test_a_file_that_was_replaced_after_its_import_is_unknown(old: SourceDigests, tmp_path: Path) -> None:
+    with imported(write(tmp_path / "new", {"19": "21"})) as module:
+        write(tmp_path / "new")
+        assert_unknown(of_class(module.Billing, old), "rules.py has changed since it was imported")
+        (tmp_path / "new/outlet/rules.py").unlink()
+        assert_unknown(of_class(module.Billing, old), "FileNotFoundError")
+
+
+def test_a_class_that_its_module_does_not_define_is_unknown(tmp_path: Path) -> None:
+    with imported(write(tmp_path)) as module:
+        assert_unknown(of_class(module.make()), "`Local` is defined in a function")
+        earlier = module.Billing
+        write(tmp_path, {"+= net": "+= 2 * net"})
+        importlib.reload(module)
+        assert_unknown(of_class(earlier), "now defines")
+        assert of_class(module.Billing).id
+
+
+def test_a_module_without_source_is_unknown(tmp_path: Path) -> None:
+    file = write(tmp_path) / "outlet" / "rules.py"
+    py_compile.compile(str(file), f"{file}c")
+    file.unlink()
+    assert_unknown(digests(tmp_path), "`outlet.rules` has no source file")
