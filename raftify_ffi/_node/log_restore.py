@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from .._ffi.offline import CancelFlag, rebuild_with_log
-from .changed_code import record_archived_code
+from .._replicated.api.nodes import record_archived_code
 
 
 def restore_log(

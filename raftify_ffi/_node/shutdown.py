@@ -162,9 +162,8 @@ class Shutdown:
         self.begin_close(limit)
 
     async def _final_snapshot(self, machine: Machine, limit: float) -> None:
-        # Without a snapshot, the previous code can still rebuild the state that was acknowledged.
-        has_rewritten_history = self._host.code is not None and self._host.code.has_rewritten_history
-        if not self.is_requested and not has_rewritten_history:
+        is_allowed = self._host.code is None or self._host.code.allows_final_snapshot
+        if is_allowed and not self.is_requested:
             self._snapshot_covers_log = await take_final_snapshot(self._node, machine, limit)
 
     def begin_close(self, limit: float | None) -> None:

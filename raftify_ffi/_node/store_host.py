@@ -38,7 +38,7 @@ from .._model.store_interface import Host, Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
-from .changed_code import CodeWatch
+from .changed_code import CodeWatch, open_code_watch
 from .readiness import watch_readiness
 from .rebuild import Rebuild
 from .running import RunningNode
@@ -98,9 +98,10 @@ class StoreHost:
             settings["applied_index"] = await self._open_durable_store(directory)
 
         if self.machine is not None:
-            self.code = CodeWatch(self._node.node_id, self.machine, directory, self._config, self._store_failed)
+            node_id = self._node.node_id
+            self.code = await open_code_watch(node_id, self.machine, directory, self._config, self._store_failed)
+        if self.code is not None:
             settings |= self.code.settings()
-            await self.code.check_release()
         return settings
 
     async def _open_durable_store(self, directory: Path) -> int:

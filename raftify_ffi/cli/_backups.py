@@ -303,7 +303,7 @@ def _recover(
     Use --skip if every node stops at the same command, even after a restart. In that case, pass the directories of
     all nodes, so that nothing else is lost.
     """
-    from .._node.changed_code import record_recovered_code
+    from .._replicated.api.nodes import record_recovered_code
 
     members = parse_peers(peers)
     found = {directory: look(directory) for directory in directories}

@@ -15,8 +15,7 @@ from typing import Final
 
 from .._bridge.recording import Recording, recorded
 from .._errors import InvalidArgument
-from .._model.config import DOWNTIME_PREFIX
-from .._replicated.api.nodes import Change, Comparison
+from .._replicated.api.nodes import Change, Comparison, Policy
 from .._replicated.api.stored import shown
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
@@ -108,13 +107,14 @@ def review(store: str, against: str, accept_code: str | None = None, active: int
         newest = max(new.release.schemas)
         active = newest if newest in old.release.schemas else max(old.release.schemas)
 
-    comparison = Comparison(old.release, new.release, active)
-    is_accepted = accept_code in (comparison.hash, DOWNTIME_PREFIX + comparison.hash)
+    pair = Policy(new.release, refuses=True, accept_code=accept_code or "").pair(old.release)
+    comparison = Comparison(pair, active)
+    is_accepted = pair.is_accepted or pair.needs_downtime
     marked = comparison.marked()
     if is_accepted:
         marked += [Change(f"{one.text}, which is accepted") for one in comparison.of_code]
     obstacles = [Change(*text.split("; ", 1)) for version, text in new.obstacles.items() if version > active]
-    problems = comparison.problems(is_accepted=is_accepted) + obstacles
+    problems = comparison.problems() + obstacles
     can_accept = problems and not (comparison.of_schema or obstacles)
     return Review(marked, problems, comparison.hash if can_accept else None)
 

@@ -3,30 +3,51 @@
 from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine, machine_of
 from ..machine.queries import answer_local_query
-from ..releases.comparison import Comparison, Release, release_of, unused_upgrade
-from ..releases.hashing.code_hashes import DEFAULT_PREFIX, Fingerprint, hook_name, shown_name
+from ..releases.cluster_check import ClusterView, Outcome
+from ..releases.comparison import Comparison, unused_upgrade
 from ..releases.hashing.fingerprint import fingerprint_of
+from ..releases.policy import Action, Policy, listed_commands
+from ..releases.record import Record, read_record, record_archived_code, record_recovered_code
+from ..releases.refusals import check_directory, check_row_defaults, conflict_with_member
+from ..releases.release import Announcement, Release, Start, release_of
+from ..releases.reports import MemberChanges, ReplayedChanges, members_text, uninspectable_text, waiting_text
+from ..releases.source_reader import source_digests_of
 from ..size.estimate import TIME_SHARE, StateSize
 from ..versions.preflight import needs_carry_over
-from ..versions.schema import Change, listed
+from ..versions.schema import Change
 
 __all__ = [
-    "DEFAULT_PREFIX",
     "TIME_SHARE",
+    "Action",
+    "Announcement",
     "Change",
+    "ClusterView",
     "Comparison",
-    "Fingerprint",
     "Machine",
+    "MemberChanges",
+    "Outcome",
+    "Policy",
+    "Record",
     "Release",
+    "ReplayedChanges",
+    "Start",
     "StateSize",
     "answer_local_query",
+    "check_directory",
+    "check_row_defaults",
+    "conflict_with_member",
     "fingerprint_of",
-    "hook_name",
     "inactive_fields",
-    "listed",
+    "listed_commands",
     "machine_of",
+    "members_text",
     "needs_carry_over",
+    "read_record",
+    "record_archived_code",
+    "record_recovered_code",
     "release_of",
-    "shown_name",
+    "source_digests_of",
+    "uninspectable_text",
     "unused_upgrade",
+    "waiting_text",
 ]

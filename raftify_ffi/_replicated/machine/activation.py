@@ -89,7 +89,7 @@ class Activation:
         machine = self._machine
         if machine.code_checks is None:
             return await self._upgrade_to(new)
-        await machine.code_checks.check_cluster(machine.interface.version)
+        await machine.code_checks.check_cluster(machine.interface.version, index)
         machine.code_checks.check_activation(new.version, index)
         try:
             await self._upgrade_to(new)

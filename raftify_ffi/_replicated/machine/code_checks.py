@@ -27,8 +27,8 @@ class CodeChecks(Protocol):
     def replays_until(self) -> int:
         """The last index that an earlier run may have applied with different code."""
 
-    async def check_cluster(self, version: int) -> None:
-        """Waits until the code has been compared with the cluster's."""
+    async def check_cluster(self, version: int, index: int) -> None:
+        """Waits until the code has been compared with the cluster's, unless this entry is replayed."""
 
     async def check_snapshot(self, version: int) -> None:
         """Like `check_cluster`, before a snapshot is installed."""

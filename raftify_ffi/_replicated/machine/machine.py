@@ -218,7 +218,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     async def _enter_batch_later(self, batch: Batch) -> Apply:
         if self.code_checks is not None:
-            await self.code_checks.check_cluster(batch.version)
+            last_index = max(index for index, _, _ in batch.positions())
+            await self.code_checks.check_cluster(batch.version, last_index)
         if self.size.is_copying:
             await self.size.finish_copy()
         return self._enter_batch(batch)

@@ -1,6 +1,11 @@
 """Compares the releases of an application (S29, changed code).
 
 - `hashing/`: the fingerprint, which has a hash for each command.
-- `comparison.py`: all differences between two releases.
-- `_node/changed_code.py` and `_node/release_gate.py`: what a node does about those.
+- `source_digests.py`, `source_reader.py` and `source_syntax.py`: whether the source was edited, and where.
+- `release.py`: a release's identity, which consists of those two, and its announcement.
+- `policy.py`: where two releases may differ. `cluster_check.py`: which member gives way if they do.
+- `comparison.py`, `refusals.py` and `reports.py`: the differences in words, with advice.
+- `record.py`: the file `code.json`.
+
+`_node/changed_code.py` connects these to a node.
 """

@@ -6,19 +6,9 @@ from collections.abc import Collection, Iterator
 
 import msgspec
 
-from ..definition.interface import Interface
-from ..versions.schema import Change, Schema, schema_changes, schema_of
-from .hashing.code_hashes import DEFAULT_PREFIX, UPGRADE, Fingerprint, shown_name
-
-
-class Release(msgspec.Struct):
-    code: Fingerprint
-    #: By version. Empty if only the fingerprint is known.
-    schemas: dict[int, Schema] = {}
-
-
-def release_of(interfaces: dict[int, Interface], code: Fingerprint) -> Release:
-    return Release(code, {version: schema_of(one.in_format(1)) for version, one in interfaces.items()})
+from ..versions.schema import Change, schema_changes
+from .hashing.code_hashes import DEFAULT_PREFIX, UPGRADE, shown_name
+from .policy import Action, Occasion, Pair
 
 
 def unused_upgrade(name: str, version: int) -> Change:
@@ -27,29 +17,30 @@ def unused_upgrade(name: str, version: int) -> Change:
 
 
 class Comparison:
-    """What keeps `new` from following `old` while the version `active` is active.
+    """What keeps a release from following the other one of its pair, while the version `active` is active.
 
-    `replayed` has the versions whose activation the new release would apply again. With `may_be_older`, this may be a
-    rollback, so the markers of `old` count too.
+    `replayed` has the versions whose activation it would apply again.
     """
 
     def __init__(
-        self, old: Release, new: Release, active: int, replayed: Collection[int] = (), *, may_be_older: bool = False
+        self, pair: Pair, active: int, replayed: Collection[int] = (), occasion: Occasion = Occasion.START
     ) -> None:
-        self._may_be_older = may_be_older
-        self._old = old
-        self._new = new
+        self._pair = pair
+        self._occasion = occasion
+        self._old = pair.other
+        self._new = new = pair.mine
         self._active = active
         self._replayed = replayed
         self._newest = max(new.schemas)
         self._name = new.schemas[self._newest].name
         #: The value of `accept_code` for this pair.
-        self.hash = new.code.pair_hash(old.code)
+        self.hash = pair.hash
         #: The problems that `accept_code` does not override, and the ones that it does.
         self.of_schema = [*self._schemas(), *self._lost_migrations()]
         self.of_code = [*dict.fromkeys(self._commands()), *self._activations()]
 
-    def problems(self, *, is_accepted: bool) -> list[Change]:
+    def problems(self) -> list[Change]:
+        is_accepted = self._pair.action(self._occasion, self._pair.verdict_without_marker) is Action.ALLOW
         problems = self.of_schema + ([] if is_accepted else self.of_code)
         needs_version = len(problems) > len(list(self._lost_migrations()))
         if needs_version and self._newest == self._active:
@@ -95,9 +86,11 @@ class Comparison:
 
     def _commands(self) -> Iterator[Change]:
         following = self._active + 1
-        for name, earlier in self._new.code.unmarked(
-            self._old.code, self._active, may_be_older=self._may_be_older
-        ).items():
+        may_be_older = self._occasion is Occasion.JOIN or self._pair.returns_by_checked_steps
+        verdicts = self._pair.by_markers(self._active, may_be_older=may_be_older)
+        shared = self._new.code.shared_commands(self._old.code, self._active)
+        for name in self._pair.refused(self._occasion, verdicts):
+            earlier = shared[name][0].changed
             marker = f"`@command(changed={(*earlier, following) if earlier else following})`"
             condition = f"`self.raft.version >= {following}`"
             if name.startswith(DEFAULT_PREFIX):
@@ -117,7 +110,7 @@ class Comparison:
         new = self._new.code
         hook = f"`@on_activation({self._active + 1})`"
         for version in sorted({*range(2, self._active + 1), *self._replayed}):
-            for name in new.activation_changes(old, version):
+            for name in self._pair.activation(version):
                 if name not in old.bodies(version):
                     yield Change(f"`{name}` was added, but version {version} is already active", f"write {hook}")
                 elif name not in new.bodies(version):

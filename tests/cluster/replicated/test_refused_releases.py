@@ -172,9 +172,9 @@ class RefusedVoters:
 
 def comparisons_delayed() -> AbstractContextManager[object]:
     """Lets replication and elections win their race against the comparison, except on node 1."""
-    compare = CodeWatch._compare_with_leader
+    compare = CodeWatch._compare_with_cluster
     return mock.patch.object(
-        CodeWatch, "_compare_with_leader", lambda watch, version: watch._node_id == 1 and compare(watch, version)
+        CodeWatch, "_compare_with_cluster", lambda watch, *args: watch._node_id == 1 and compare(watch, *args)
     )
 
 

@@ -14,6 +14,8 @@ import pytest
 
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.releases.hashing.fingerprint import Body, Fingerprint, fingerprint_of
+from raftify_ffi._replicated.releases.policy import Policy, Verdict
+from raftify_ffi._replicated.releases.release import Release
 from raftify_ffi.kit import SharedState
 from support.running.source_modules import module_of
 
@@ -58,6 +60,12 @@ def fingerprint(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pyt
     return of
 
 
+def unmarked(new: Fingerprint, old: Fingerprint) -> list[str]:
+    verdicts = Policy(Release(new), refuses=True).pair(Release(old)).commands(1, may_be_older=False)
+    assert set(verdicts.values()) <= {Verdict.SAME, Verdict.UNMARKED}
+    return [name for name, verdict in verdicts.items() if verdict is Verdict.UNMARKED]
+
+
 def test_only_changes_that_a_command_reaches_count(fingerprint: Callable[[str], Fingerprint]) -> None:
     before = fingerprint(SOURCE)
     for old, new, changed in (
@@ -75,7 +83,7 @@ def test_only_changes_that_a_command_reaches_count(fingerprint: Callable[[str], 
         (" paid", " due", ["Shop.buy"]),
         ("pop(6)", "pop(0)", ["Shop.pass_time"]),
     ):
-        assert fingerprint(SOURCE.replace(old, new)).changes(before, 1) == dict.fromkeys(changed, False), new
+        assert unmarked(fingerprint(SOURCE.replace(old, new)), before) == changed, new
 
 
 @pytest.mark.parametrize("fingerprint", ["source"], indirect=True)
@@ -113,9 +121,9 @@ def test_code_that_each_python_shows_differently_agrees_with_all_of_them(
     for source in HASHES_IN_0_2_0:
         for variants in ((), body.variants):
             other = Fingerprint("another Python", [(1, 1, {"Shop.rename": Body(source, "", 0, variants)})])
-            assert mine.changes(other, 1) == other.changes(mine, 1) == mine.within(0).changes(other.within(0), 1) == {}
-            assert changed.changes(other, 1) == other.changes(changed, 1) == {"Shop.rename": False}
-    assert fingerprint(QUIRKS.replace('= "title"', '= "name"')).changes(mine, 1) == {"Shop.rename": False}
+            assert unmarked(mine, other) == unmarked(other, mine) == unmarked(mine.within(0), other.within(0)) == []
+            assert unmarked(changed, other) == unmarked(other, changed) == ["Shop.rename"]
+    assert unmarked(fingerprint(QUIRKS.replace('= "title"', '= "name"')), mine) == ["Shop.rename"]
 
 
 @pytest.mark.parametrize("use", ["fees.fee()", "fees.FEE", "FEE", "self.fee()", "partial_fee()"])
@@ -140,8 +148,8 @@ class Shop(raftify_ffi.Replicated):
         monkeypatch.setitem(sys.modules, fees.__name__, fees)
         return fingerprint_of(versions_of(module_of(tmp_path / "shop.py", shop).Shop))
 
-    assert with_fee(1).changes(with_fee(1), 1) == {}
-    assert with_fee(1).changes(with_fee(2), 1) == {"Shop.buy": False}
+    assert unmarked(with_fee(1), with_fee(1)) == []
+    assert unmarked(with_fee(1), with_fee(2)) == ["Shop.buy"]
 
 
 def test_the_kit_has_no_fingerprint() -> None:
@@ -154,6 +162,6 @@ def test_a_change_beyond_the_size_limit_of_the_handshake_is_still_noticed() -> N
         return Fingerprint("python", [(1, 1, bodies | {"Bank.last": Body(last, last)})]).within(16 << 10)
 
     assert len(msgspec.json.encode(announced("old"))) <= 16 << 10
-    assert not announced("old").changes(announced("old"), 1)
-    (name,) = announced("old").changes(announced("new"), 1)
+    assert not unmarked(announced("old"), announced("old"))
+    (name,) = unmarked(announced("old"), announced("new"))
     assert name.startswith("one of the ")

@@ -8,9 +8,11 @@ import pytest
 
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.releases.comparison import Comparison, Release, release_of
+from raftify_ffi._replicated.releases.comparison import Comparison
 from raftify_ffi._replicated.releases.hashing.code_hashes import Body, Fingerprint
 from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
+from raftify_ffi._replicated.releases.policy import Policy
+from raftify_ffi._replicated.releases.release import Release, release_of
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 
@@ -62,12 +64,16 @@ BOOK = "`Hotel.book` has changed; write `@command(changed=2)`"
 MIGRATE = "keep the old class, and write `class Hotel(…, version=2, before=…)`"
 
 
+def compare(old: Release, new: Release, active: int) -> Comparison:
+    return Comparison(Policy(new, refuses=True).pair(old), active)
+
+
 def release(module: Any) -> Release:
     return release_of(versions_of(module.Hotel), fingerprint_of(versions_of(module.Hotel)))
 
 
 def problems(old: Any, new: Any, active: int = 1) -> list[str]:
-    return [str(one) for one in Comparison(release(old), release(new), active).problems(is_accepted=False)]
+    return [str(one) for one in compare(release(old), release(new), active).problems()]
 
 
 @pytest.mark.parametrize(
@@ -152,8 +158,8 @@ def test_neither_a_new_python_nor_a_new_library_release_is_a_change(load: Load) 
         "the default of trials.ends": "e3b0c44298fc",
     }
     old = Fingerprint("another Python", [(1, 1, {name: Body(text, "") for name, text in recorded_by_0_5_0.items()})])
-    assert not Comparison(Release(old), new, 1).of_code
-    assert Comparison(Release(old), release(load(PROGRAM, {"clear()": "pop()"})), 1).of_code
+    assert not compare(Release(old), new, 1).of_code
+    assert compare(Release(old), release(load(PROGRAM, {"clear()": "pop()"})), 1).of_code
 
 
 BELL = """

@@ -21,6 +21,8 @@ UPGRADE: Final = "upgrade()"
 _HOOK: Final = "on_activation("
 #: Marks a hash in `Body.by_version` that is of bytecode.
 BYTECODE_PREFIX: Final = "~"
+#: Stands for a hash that could not be computed.
+UNKNOWN_HASH: Final = "?"
 
 
 class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -41,6 +43,15 @@ class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     activation: int = 0
     #: The version that added the command, or its part.
     since: int = 0
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether the command could not be inspected completely."""
+        return any(text.startswith(UNKNOWN_HASH) for _, text in self.by_version)
+
+    @property
+    def has_bytecode_hash(self) -> bool:
+        return any(text.startswith(BYTECODE_PREFIX) for _, text in self.by_version)
 
     def differs(self, other: Body, version: int, *, is_same_python: bool) -> bool:
         mine, theirs = (next((text for since, text in one.by_version if since <= version), "") for one in (self, other))
@@ -98,32 +109,20 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
             if mine[name].differs(theirs[name], version, is_same_python=self.python == other.python)
         }
 
-    def _commands(self, other: Fingerprint, version: int) -> dict[str, Body]:
-        """The hashes of releases up to 0.5.0 omit the defaults of added fields, so there these count like commands."""
-        return {name: one for name, one in self.bodies(version).items() if not (one.activation and other.release)}
+    def has_bytecode_hashes(self) -> bool:
+        return any(body.has_bytecode_hash for _, _, bodies in self.classes for body in bodies.values())
 
-    def changes(self, other: Fingerprint, version: int) -> dict[str, bool]:
-        """Returns the commands that differ in this version. Each maps to whether the difference is expected, because
-        one side has adapted the command to a later version that the other side does not have.
-        """
-        newest = min(self.newest, other.newest)
-        return {
-            name: max(one.uses, its.uses, *one.changed, *its.changed) > newest
-            for name, (one, its) in self._differing(other, self._commands(other, version), version).items()
-        }
-
-    def unmarked(self, other: Fingerprint, active: int, *, may_be_older: bool) -> dict[str, tuple[int, ...]]:
-        """Returns the commands that differ without a `changed=` for a later version, each with the markers that it has."""
+    def shared_commands(self, other: Fingerprint, version: int) -> dict[str, tuple[Body, Body]]:
+        """Returns the hashes of the commands that both have. This one's oldest class stands for older versions."""
         oldest = self.classes[0][0] if self.classes else 0
-        mine = self._commands(other, max(active, oldest))
-        found = {}
-        for name, (one, its) in self._differing(other, mine, active).items():
-            is_marked = max((one.activation, one.since, *one.changed)) > active
-            their_marker = max(its.changed if other.release else (its.uses,), default=0)
-            is_rollback = their_marker > (active if may_be_older else self.newest)
-            if not (is_marked or is_rollback):
-                found[name] = one.changed
-        return found
+        mine = self.bodies(max(version, oldest))
+        theirs = other.bodies(version)
+        # The hashes of releases up to 0.5.0 omit the defaults of added fields, so there these count like commands.
+        return {
+            name: (mine[name], theirs[name])
+            for name in sorted(mine.keys() & theirs.keys())
+            if not (mine[name].activation and other.release)
+        }
 
     def activation_changes(self, other: Fingerprint, version: int) -> list[str]:
         """Returns the methods and defaults in which the two releases would activate this version differently."""

@@ -98,13 +98,13 @@ class Walk:
             if not isinstance(method, Method) or (name == ALARM_HANDLER and with_marked_handler):
                 self.refer(method, self._cls)
 
-    def body(self, uses: int) -> Body:
+    def body(self) -> Body:
         roots = list(self.found)
         source, bytecode = (self._hash_of(roots, one, OWN_QUIRKS) for one in (self._source_of, self._bytecode_of))
         if not self._has_source:
-            return Body("", bytecode, max(uses, self._uses))
+            return Body("", bytecode, self._uses)
         variants = [self._hash_of(roots, self._source_of, one) for one in ALL_QUIRKS if self._has_variants]
-        return Body(source, bytecode, max(uses, self._uses), if_distinct(variants))
+        return Body(source, bytecode, self._uses, if_distinct(variants))
 
     def _hash_of(self, roots: list[tuple[Any, Any]], describe: Callable[[Any, Any], str], quirks: Quirks) -> str:
         self.found, self._constants, self._quirks = list(roots), set(), quirks

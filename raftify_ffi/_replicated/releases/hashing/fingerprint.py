@@ -14,8 +14,9 @@ from __future__ import annotations
 import enum
 import sys
 import typing
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -25,25 +26,30 @@ from ...codec.added_values import types_within
 from ...codec.annotations import kind_at
 from ...codec.values import Codec
 from ...definition.interface import ALARM_HANDLER, Interface
-from ...definition.layout import Part
+from ...definition.layout import Field, Marked, Part
 from ...definition.replicated import layout_of
 from ...definition.signature import Signature
 from ...definition.upgrades import has_upgrade
 from ...machine.code_checks import command_name
 from ...versions.preflight import is_upgrade_called
 from .application import Application
-from .code_hashes import DEFAULT_PREFIX, UPGRADE, Body, Fingerprint, hook_name, short_hash
+from .code_hashes import DEFAULT_PREFIX, UNKNOWN_HASH, UPGRADE, Body, Fingerprint, hook_name, short_hash
 from .code_walk import VersionWalk, Walk, any_constant, plain_constant
 
 _PYTHON: Final = sys.implementation.cache_tag or ""
+_UNKNOWN: Final = Body(UNKNOWN_HASH, UNKNOWN_HASH, by_version=((0, UNKNOWN_HASH),))
+
+_T = TypeVar("_T")
 
 
-def fingerprint_of(interfaces: dict[int, Interface]) -> Fingerprint:
+def fingerprint_of(interfaces: dict[int, Interface], failures: dict[str, Exception] | None = None) -> Fingerprint:
+    """Adds to `failures` why a command could not be inspected. Its hash is then unknown."""
+    failures = {} if failures is None else failures
     classes = []
     for cls in dict.fromkeys(one.cls for one in interfaces.values()):
         versions = [version for version, one in interfaces.items() if one.cls is cls]
         application = Application([interfaces[version] for version in sorted(versions)])
-        if bodies := _Hasher(application).bodies():
+        if bodies := _Hasher(application, failures).bodies():
             classes.append((min(versions), max(versions), bodies))
     return Fingerprint(_PYTHON, classes, Fingerprint(_PYTHON, classes).id)
 
@@ -51,7 +57,8 @@ def fingerprint_of(interfaces: dict[int, Interface]) -> Fingerprint:
 class _Hasher:
     """Hashes the commands, activations and defaults of an application."""
 
-    def __init__(self, application: Application) -> None:
+    def __init__(self, application: Application, failures: dict[str, Exception]) -> None:
+        self._failures = failures
         self._application = application
         self._interface = application.interface
         self._oldest = application.oldest
@@ -59,37 +66,53 @@ class _Hasher:
     def bodies(self) -> dict[str, Body]:
         return dict([*self._commands(), *self._activations(), *self._defaults()])
 
+    def _inspect(self, name: str, compute: Callable[[], _T], fallback: _T) -> _T:
+        try:
+            return compute()
+        except Exception as error:  # it looks at arbitrary objects
+            self._failures.setdefault(name, error)
+            return fallback
+
     def _commands(self) -> Iterator[tuple[str, Body]]:
         for cls, kind in self._application.owners.items():
             layout = layout_of(cls)
             for name, signature in layout.commands.items():
-                walk = Walk(self._application, cls)
-                changed = layout.changes[name]
                 is_own = self._application.owns(signature.function.__module__)
-                if is_own:
-                    walk.refer(signature.function, cls)
-                else:
-                    walk.refer_to_overrides(with_marked_handler=layout.marks_alarm_handler)
-                    changed = layout.changes.get(ALARM_HANDLER, ())
-                if not walk.found:
+                changed = layout.changes[name] if is_own else layout.changes.get(ALARM_HANDLER, ())
+                full_name = command_name(kind, name)
+                body = self._inspect(full_name, partial(self._command, full_name, cls, signature), _UNKNOWN)
+                if body is None:
                     continue
 
-                roots = [value for value, _ in walk.found] + self._created_with(cls)
-                if layout.marks_alarm_handler and not is_own and len(walk.found) > 1:
-                    # Releases up to 0.5.0 hash only the other overrides. `by_version` covers the handler too.
-                    walk = Walk(self._application, cls)
-                    walk.refer_to_overrides(with_marked_handler=False)
-                if cls is not self._interface.cls:
-                    walk.refer(cls, cls)  # a call may create or delete the part
-                uses = [one.version for one in (*signature.additions, *signature.result_kind.additions)]
+                added = [one.version for one in (*signature.additions, *signature.result_kind.additions)]
+                uses = max([body.uses, *added, *changed])
                 since = max(layout.since.get(name, 0), self._application.since.get(cls, 0))
-                body = replace(
-                    walk.body(max([0, *uses, *changed])),
-                    changed=changed,
-                    by_version=self._by_version(cls, roots, signature),
-                    since=since if since > self._oldest else 0,
-                )
-                yield command_name(kind, name), body
+                yield full_name, replace(body, uses=uses, changed=changed, since=since if since > self._oldest else 0)
+
+    def _command(self, name: str, cls: type[Any], signature: Signature) -> Body | None:
+        """Returns None for a command of the library that calls nothing of the application."""
+        marks_alarm_handler = layout_of(cls).marks_alarm_handler
+        walk = Walk(self._application, cls)
+        is_own = self._application.owns(signature.function.__module__)
+        if is_own:
+            walk.refer(signature.function, cls)
+        else:
+            walk.refer_to_overrides(with_marked_handler=marks_alarm_handler)
+        if not walk.found:
+            return None
+
+        roots = [value for value, _ in walk.found] + self._created_with(cls)
+        if marks_alarm_handler and not is_own and len(walk.found) > 1:
+            # Releases up to 0.5.0 hash only the other overrides. `by_version` covers the handler too.
+            walk = Walk(self._application, cls)
+            walk.refer_to_overrides(with_marked_handler=False)
+        if cls is not self._interface.cls:
+            walk.refer(cls, cls)  # a call may create or delete the part
+        body = walk.body()
+
+        coarse_hash = body.variants[0] if body.variants else body.source
+        fallback = ((0, UNKNOWN_HASH + coarse_hash),)
+        return replace(body, by_version=self._inspect(name, partial(self._by_version, cls, roots, signature), fallback))
 
     def _created_with(self, cls: type[Any]) -> list[type[Any]]:
         """Returns the parts that a call to a part of this class may create or delete."""
@@ -109,24 +132,25 @@ class _Hasher:
     def _activations(self) -> Iterator[tuple[str, Body]]:
         for cls, kind in self._application.owners.items():
             for version, hooks in layout_of(cls).hooks.items():
-                yield command_name(kind, hook_name(version)), self._activation(cls, version, hooks, [])
+                name = command_name(kind, hook_name(version))
+                body = self._inspect(name, partial(self._activation, cls, version, hooks, []), _UNKNOWN)
+                yield name, replace(body, activation=version)
 
         cls = self._interface.cls
         methods = [cls.upgrade] if has_upgrade(cls) else []
         if cls.__raftify__.before is not None or (methods and not is_upgrade_called(cls)):
             # A migration fills in the defaults of the new classes.
             classes = [one for one in self._application.classes_by_name(self._oldest) if not issubclass(one, enum.Enum)]
-            yield (
-                command_name(self._interface.name, UPGRADE),
-                self._activation(cls, self._oldest, methods, [cls, *classes]),
-            )
+            name = command_name(self._interface.name, UPGRADE)
+            body = self._inspect(name, partial(self._activation, cls, self._oldest, methods, [cls, *classes]), _UNKNOWN)
+            yield name, replace(body, activation=self._oldest)
 
     def _activation(self, cls: type[Any], version: int, methods: list[Any], classes: list[type[Any]]) -> Body:
         walk = Walk(self._application, cls)
         for method in methods:
             walk.refer(method, cls)
         text = VersionWalk(self._application, cls, version, None).hash([*methods, *classes])
-        return replace(walk.body(0), by_version=((0, text),), activation=version)
+        return replace(walk.body(), by_version=((0, text),))
 
     def _defaults(self) -> Iterator[tuple[str, Body]]:
         """Yields the defaults of added fields and arguments, and of new parts, on which the members must agree too."""
@@ -134,13 +158,11 @@ class _Hasher:
         for name, field in interface.fields.items():
             layout = field.above[-1].layout if field.above else interface.layout
             if (marked := layout.marked.get(field.attribute)) is not None:
-                body = _of_value(marked.default())
-                if field.own.records and field.table is None:
-                    data = Codec(kind_at(field.own, marked.version)).encode(ordered(marked.default(), offsets=True))
-                    body = replace(body, by_version=((0, short_hash([data.hex()])),))
+                body = self._inspect(DEFAULT_PREFIX + name, partial(_of_added_field, field, marked), _UNKNOWN)
                 yield DEFAULT_PREFIX + name, replace(body, activation=marked.version)
             if field.depth and field.attribute in layout.class_defaults(field.above[-1].cls):
-                yield DEFAULT_PREFIX + name, self._of_part_default(field.above[-1], field.attribute)
+                of_default = partial(self._of_part_default, field.above[-1], field.attribute)
+                yield DEFAULT_PREFIX + name, self._inspect(DEFAULT_PREFIX + name, of_default, _UNKNOWN)
             for one in field.own.additions:
                 yield f"{DEFAULT_PREFIX}{name}.{one.name}", _of_encoded(one.default.data, one.version)
         for name, signature in (interface.commands | interface.part_commands).items():
@@ -166,6 +188,14 @@ def _decoded_records(signature: Signature) -> list[tuple[type[Any], int]]:
             if hasattr(inner, "cls"):
                 found.append((typing.get_origin(inner.cls) or inner.cls, since))
     return found
+
+
+def _of_added_field(field: Field, marked: Marked) -> Body:
+    body = _of_value(marked.default())
+    if not field.own.records or field.table is not None:
+        return body
+    data = Codec(kind_at(field.own, marked.version)).encode(ordered(marked.default(), offsets=True))
+    return replace(body, by_version=((0, short_hash([data.hex()])),))
 
 
 def _of_value(value: Any) -> Body:

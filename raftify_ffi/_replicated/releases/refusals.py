@@ -1,0 +1,98 @@
+"""The errors with which a node refuses a release (S29, changed code). `policy.py` decides when."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ..._errors import WrongDirectory
+from ..._model.config import DOWNTIME_PREFIX
+from ..definition.interface import Interface
+from ..versions.schema import Change, listed
+from .comparison import Comparison
+from .hashing.code_hashes import DEFAULT_PREFIX
+from .policy import Action, Occasion, Pair, listed_commands
+from .record import Record
+from .release import Start
+
+
+def check_directory(record: Record, version: int | None, version_hash: str, snapshot_index: int) -> None:
+    """Raises `WrongDirectory` unless every change since the last release is marked or accepted.
+
+    The other arguments are what the engine has stored. `version` is None if no version has that hash.
+    """
+    if record.last is None:
+        return
+    pair = record.policy.pair(record.last)
+    active = record.active_version(version) or min(pair.mine.code.newest, pair.other.code.newest)
+    replayed = record.replayed_activations(active, snapshot_index)
+    comparison = Comparison(pair, active, replayed)
+
+    where = "the one that this node ran before"
+    if problems := comparison.problems():
+        downtime = f'If you have stopped all nodes gracefully, use "{DOWNTIME_PREFIX}{pair.hash}"'
+        raise _refusal(where, problems, "" if comparison.of_schema else f"{_accept_advice(pair)}. {downtime}")
+
+    if version_hash and version is None:
+        advice = (
+            "raise the class's `version=`, and see what to mark with `raftify_cli rehearse --store NEW --against OLD`"
+        )
+        raise _refusal(where, [Change("it lacks the active version, or defines it differently", advice)], "")
+
+
+def conflict_with_member(pair: Pair, member: int, start: Start, version: int, active: int) -> WrongDirectory | None:
+    """Returns why this release must not run beside a member's. The node's next entry has `version`."""
+    where = f"the one on node {member}"
+    if pair.needs_downtime and pair.action(Occasion.JOIN, pair.verdict_without_marker) is Action.REFUSE:
+        advice = "start that node's release here, or stop all nodes gracefully before you start this one"
+        problem = Change("the two may only replace each other with downtime", advice)
+        return _refusal(where, [problem], pair.edits_text())
+
+    if start.is_empty:
+        comparison = Comparison(pair, active, range(version + 1, active + 1), Occasion.JOIN)
+        if problems := comparison.problems():
+            return _refusal(where, problems, "" if comparison.of_schema else _accept_advice(pair))
+    elif names := pair.obstacles_to_rejoining(version, active):
+        problem = Change(f"the code of {listed_commands(names)} differs", "start that node's release here")
+        return _refusal(where, [problem], _accept_advice(pair))
+    return None
+
+
+def check_row_defaults(pair: Pair, interface: Interface, head: dict[str, Any]) -> None:
+    """Raises `WrongDirectory` if a changed default would change the rows of a table.
+
+    Only the snapshots of releases up to 0.5.0 do not record these defaults.
+    """
+    if not head["index"] or pair.action(Occasion.ROW_DEFAULT, pair.verdict_without_marker) is Action.ALLOW:
+        return
+
+    before = pair.other.code.bodies(interface.version)
+    now = pair.mine.code.bodies(interface.version)
+    for table, field in interface.fields.items():
+        if field.table is None or table in head.get("row_defaults", {}):
+            continue
+        for one in field.own.additions:
+            name = f"{DEFAULT_PREFIX}{table}.{one.name}"
+            if one.version <= interface.version and before.get(name, now[name]).source != now[name].source:
+                raise WrongDirectory(
+                    f"{name} has changed, and so would the rows that are older than this field; first run the "
+                    "previous default on this release of raftify_ffi, and take a snapshot. To change those rows, set "
+                    f'accept_code="{pair.hash}"'
+                )
+
+
+def refused_replay(pair: Pair, name: str, index: int) -> WrongDirectory:
+    return WrongDirectory(
+        f"the code of {listed_commands([name])} has changed since it applied the entry at index {index}, and "
+        f'changed_code is "refuse"; start the release that applied it, and stop it gracefully. {_accept_advice(pair)}'
+    )
+
+
+def _accept_advice(pair: Pair) -> str:
+    return f'{pair.edits_text()}. If the commands behave as before, set accept_code="{pair.hash}" instead'
+
+
+def _refusal(other: str, problems: list[Change], advice: str) -> WrongDirectory:
+    text = (
+        f'this release differs from {other}, and changed_code is "refuse", so nothing was applied: {listed(problems)}'
+    )
+    return WrongDirectory(f"{text}. {advice}" if advice else text)

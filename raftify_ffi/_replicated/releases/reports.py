@@ -1,0 +1,146 @@
+"""What a node reports about the changed code that it runs (S29, changed code). `policy.py` decides when."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from .hashing.code_hashes import DEFAULT_PREFIX
+from .policy import Action, Occasion, Pair, listed_commands
+from .record import Record
+from .refusals import refused_replay
+
+
+class _Replay(NamedTuple):
+    """The first entry of a changed command that was replayed."""
+
+    at: int
+    action: Action
+    #: With the release that applied it before.
+    pair: Pair
+
+
+class ReplayedChanges:
+    """The changed commands that have replayed entries of another release."""
+
+    def __init__(self, record: Record) -> None:
+        self._record = record
+        self._replays: dict[str, _Replay] = {}
+        #: By the id of the other release, and the version.
+        self._judged: dict[tuple[str, int], tuple[Pair, dict[str, Action]]] = {}
+
+    @property
+    def has_rewritten_history(self) -> bool:
+        return any(one.action is Action.REPORT for one in self._replays.values())
+
+    def clear(self) -> None:
+        self._replays.clear()
+
+    def add_command(self, name: str, version: int, index: int) -> bool:
+        """Returns whether there is more to report, or raises `WrongDirectory`."""
+        other = self._record.release_that_applied(index)
+        if other is None:
+            return False
+        if (other.id, version) not in self._judged:
+            pair = self._record.policy.pair(self._record.with_known_source(other))
+            self._judged[other.id, version] = pair, pair.replayed_commands(version)
+
+        pair, actions = self._judged[other.id, version]
+        is_new = False
+        for changed, action in actions.items():
+            if changed == name or changed.startswith(DEFAULT_PREFIX):
+                is_new |= self._add(changed, _Replay(index, action, pair))
+        return is_new
+
+    def add_activation(self, version: int, index: int) -> None:
+        """Raises `WrongDirectory` if it must not be replayed."""
+        other = self._record.release_that_applied(index)
+        if other is None:
+            return
+        pair = self._record.policy.pair(self._record.with_known_source(other))
+        for name, verdict in pair.activation(version).items():
+            self._add(name, _Replay(index, pair.action(Occasion.REPLAY, verdict), pair))
+
+    def _add(self, name: str, replay: _Replay) -> bool:
+        if replay.action is Action.REFUSE:
+            raise refused_replay(replay.pair, name, replay.at)
+        known = self._replays.get(name)
+        if known is not None and known.action >= replay.action:
+            return False
+        self._replays[name] = replay
+        return True
+
+    def text(self, action: Action) -> str:
+        found = {name: one for name, one in self._replays.items() if one.action is action}
+        if not found:
+            return ""
+
+        first = min(found.values(), key=lambda one: one.at)
+        text = (
+            f"the code of {listed_commands(found)} has changed, and no snapshot covers the entries that the previous "
+            f"code applied, so the new code replays them from index {first.at}"
+        )
+        if action is Action.NOTICE:
+            return f"{text}; this is safe if the commands behave as before in the active version"
+
+        accept = f'restart the node once with accept_code="{first.pair.hash}"'
+        if self._record.has_run_fingerprint:
+            return (
+                f"{text}. This node was rolled back, so its state may differ from what the withdrawn release "
+                f"acknowledged. To keep this state, {accept}, and compare the members with `raftify_cli verify`. "
+                f"{first.pair.edits_text()}"
+            )
+
+        undo = "start the previous code"
+        if self._record.is_restored:
+            undo = f"restore the archive again (or repeat `recover`), {undo}"
+        return (
+            f"{text}. The state may differ from what was acknowledged. To undo this, {undo} and stop it gracefully "
+            f"before you deploy. If the commands behave as before, or to keep the new state, {accept}. "
+            f"{first.pair.edits_text()}"
+        )
+
+
+class MemberChanges(NamedTuple):
+    """What differs from one member's code."""
+
+    pair: Pair
+    actions: dict[str, Action]
+
+
+def members_text(members: dict[int, MemberChanges], action: Action) -> str:
+    nodes = [member for member, changes in members.items() if action in changes.actions.values()]
+    if not nodes:
+        return ""
+
+    names = {name for member in nodes for name, its in members[member].actions.items() if its is action}
+    noun = "node" if len(nodes) == 1 else "nodes"
+    text = f"the code of {listed_commands(sorted(names))} differs from that on {noun} {', '.join(map(str, nodes))}"
+    if action is Action.NOTICE:
+        return f"{text}; this is expected during an upgrade, if the commands behave as before in the active version"
+
+    pair = members[nodes[0]].pair
+    return (
+        f"{text}, so the states can diverge. Run the same code on all members. To change a command in a running "
+        "cluster, declare a new version and use `@command(changed=…)`. If it behaves as before, deploy it with "
+        f'accept_code="{pair.hash}". {pair.edits_text()}'
+    )
+
+
+def waiting_text(member: int, *, is_connected: bool) -> str:
+    if is_connected:
+        return (
+            f"this node applies no new entries, because its release must not run beside the one on node {member}; "
+            "stop the nodes that have the wrong release, and start a majority with the right one"
+        )
+    return (
+        f"waiting to compare this release with the one on node {member}, from which it differed at an earlier "
+        "start; start that node or remove it, or run its release here"
+    )
+
+
+def uninspectable_text(failures: dict[str, Exception]) -> str:
+    error = next(iter(failures.values()))
+    return (
+        f"cannot inspect {listed_commands(failures)} ({error!r:.200}), so an edit there may show only in the state; "
+        "before you deploy one, run `raftify_cli rehearse` with a directory"
+    )
