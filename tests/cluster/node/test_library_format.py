@@ -22,7 +22,7 @@ from raftify_ffi import (
     cli_main,
 )
 from raftify_ffi._apply.byte_store import ByteStore
-from raftify_ffi._bridge.recording import recorded
+from raftify_ffi._bridge import recording
 from raftify_ffi._model.store_interface import Batch, Store
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 from support.faults.rolling_deploys import load, three
@@ -162,7 +162,7 @@ async def test_replay_rehearse_restore_and_recover_keep_the_format_of_each_comma
         await format_status(raft, lambda format: format.active == 2)
         await raft.propose(b"new")
     rehearsed = kind(2)
-    with recorded(tmp_path / "source") as log:
+    with recording.recorded(tmp_path / "source") as log:
         await replay_log(lambda: rehearsed, ReplayLog(log, log.count))
     assert rehearsed.commands == expected
     peers = f"--peers=1={addr}"
