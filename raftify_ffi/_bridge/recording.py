@@ -1,7 +1,7 @@
-"""Extracts the snapshot and commands from a node's directory, for replay in other processes.
+"""Extracts the snapshot and commands from a node's directory, for a replay without the node.
 
 The directory is only read, so its node may be running. The engine copies the state and the commands to open,
-unnamed files, which the other processes read through their descriptors.
+unnamed files, which other processes can read through their descriptors.
 """
 
 from __future__ import annotations
@@ -81,14 +81,16 @@ class Recording(msgspec.Struct):
 
 
 @contextmanager
-def recorded(directory: Path, *, as_at_start: bool = False) -> Iterator[Recording]:
+def recorded(directory: Path, *, as_at_start: bool = False, copy_to: Path | None = None) -> Iterator[Recording]:
     """Reads the directory of a node, or a `log_dir` that holds exactly one. It includes as much of the log as possible,
-    or with `as_at_start` only what the node would replay.
+    or with `as_at_start` only what the node would replay. `copy_to` replaces the temporary directory.
     """
-    with tempfile.TemporaryFile() as state, tempfile.TemporaryFile() as commands:
+    with tempfile.TemporaryFile(dir=copy_to) as state, tempfile.TemporaryFile(dir=copy_to) as commands:
         try:
             report = extract_replay(directory, state.fileno(), commands.fileno(), from_newest=as_at_start)
         except DiskFull as error:
+            if copy_to is not None:
+                raise
             raise DiskFull(
                 f"{tempfile.gettempdir()} has no room for a copy of the snapshot and log in {directory}; "
                 "set TMPDIR to a directory with more free space",

@@ -105,6 +105,9 @@ class CodeWatch:
         #: The last index that an earlier run may have applied with another release.
         self.replays_until = 0
         self._replayed = ReplayedChanges(record)
+        # `ReplayCheck` sets these. The function gets the index of each entry up to `replays_until`.
+        self.has_differing_replay = False
+        self.on_replay: Callable[[int], None] = lambda index: None
 
         #: The parts of the status's texts, by their keys and by whether they are errors.
         self._reports: dict[tuple[str, bool], str] = {}
@@ -113,7 +116,7 @@ class CodeWatch:
 
     @property
     def has_rewritten_history(self) -> bool:
-        return self._replayed.has_rewritten_history
+        return self.has_differing_replay or self._replayed.has_rewritten_history
 
     @property
     def allows_final_snapshot(self) -> bool:
@@ -264,10 +267,13 @@ class CodeWatch:
     def check_replay(self, name: str, index: int) -> None:
         if self._replayed.add_command(name, self._machine.interface.version, index):
             self._report_changes()
+        self.on_replay(index)
 
     def check_activation(self, version: int, index: int) -> None:
         self._replayed.add_activation(version, index)
         self._report_changes()
+        if index <= self.replays_until:
+            self.on_replay(index)
 
     def record_activation(self, version: int, index: int, *, has_failed: bool) -> None:
         self.record.record_activation(version, index, has_failed=has_failed)

@@ -42,6 +42,15 @@ class DirectoryConflict:
         self._is_closed = is_closed
         self._next_warning = time.monotonic()
 
+    def check_free(self, directory: Path) -> None:
+        """Raises `DirectoryInUse` if another node has the directory. It takes no lock."""
+        if self._is_held_here(directory) or _is_locked(directory):
+            raise DirectoryInUse(
+                f"{directory}: the directory is in use by another node; stop that node first. A separate node needs "
+                "its own log_dir or id",
+                path=str(directory),
+            )
+
     async def resolve(self, directory: Path, error: DirectoryInUse, *, has_read_store: bool) -> None:
         """Returns when the node should try again. It must not if it has already opened a durable store: the other
         process would outdate what that store has read, and commands would be applied twice.

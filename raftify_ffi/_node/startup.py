@@ -137,10 +137,17 @@ class Startup:
             try:
                 store_settings = await self._host.open(directory)
                 has_read_store = self._host.store.is_durable
+                await self._check_replay(directory)
                 return await self._open_engine(directory, {"log_dir": log_dir, **store_settings})
             except DirectoryInUse as error:
                 await self._conflict.resolve(directory, error, has_read_store=has_read_store)
         raise node.closed_during_startup()
+
+    async def _check_replay(self, directory: Path) -> None:
+        replay = self._host.replay
+        if replay is not None and replay.is_due:
+            self._conflict.check_free(directory)  # a node that stops gracefully leaves nothing to replay
+            await replay.run(lambda: self._shutdown.is_requested)
 
     async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> NativeNode:
         node = self._node

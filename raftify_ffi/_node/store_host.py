@@ -38,9 +38,11 @@ from .._model.store_interface import Host, Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
+from .._util.threads import in_thread
 from .changed_code import CodeWatch, open_code_watch
 from .readiness import watch_readiness
 from .rebuild import Rebuild
+from .replay_check import ReplayCheck
 from .running import RunningNode
 from .store_reports import StoreReports
 from .switch_check import check_until_switch
@@ -72,6 +74,7 @@ class StoreHost:
         #: The state machine of a `Replicated` class, and the checks of its code.
         self.machine = machine
         self.code: CodeWatch | None = None
+        self.replay: ReplayCheck | None = None
         #: Set if startup has emptied a diverged store.
         self._rebuild: Rebuild | None = None
 
@@ -100,8 +103,9 @@ class StoreHost:
         if self.machine is not None:
             node_id = self._node.node_id
             self.code = await open_code_watch(node_id, self.machine, directory, self._config, self._store_failed)
-        if self.code is not None:
-            settings |= self.code.settings()
+            if self.code is not None:
+                settings |= self.code.settings()
+                self.replay = await in_thread(partial(ReplayCheck, self._node, self.machine, self.code))
         return settings
 
     async def _open_durable_store(self, directory: Path) -> int:
@@ -138,6 +142,8 @@ class StoreHost:
         status = native.status()
         if self.code is not None:
             self.code.begin(node, status.held_index, status.snapshot_index)
+        if self.replay is not None:
+            self.replay.begin(status.snapshot_index)
 
         applier = Applier(
             native,
@@ -219,6 +225,8 @@ class StoreHost:
             applier.put(SnapshotRequest(record.token, record.index))
         elif record.kind == EVENT_RESTORE:
             applier.put(RestoreRequest(record.token, record.index))
+            if self.replay is not None:
+                self.replay.note_restore(record.index)
         elif record.kind == EVENT_DIGEST:
             applier.put(DigestRequest(record.token, record.index, record.data))
 
@@ -272,6 +280,8 @@ class StoreHost:
             task.cancel()
         await self.store.close()
         self._node.closed_store = self.store
+        if self.replay is not None:
+            await self.replay.writer.close()
 
 
 async def _activated_hash(native: NativeNode, index: int) -> str:

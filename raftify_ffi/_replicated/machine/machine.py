@@ -78,7 +78,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
     #: Exists once there is a state.
     _dispatcher: Dispatcher
 
-    def __init__(self, state: Replicated) -> None:
+    def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
+        """A blank object has not run `__init__`, so it cannot be the initial state of a cluster."""
         #: The interfaces of all versions: as callers see them, and in the library format of the last command.
         self.declared = versions_of(type(state))
         self.interfaces = in_format(self.declared, 1)
@@ -87,11 +88,12 @@ class Machine(Store, Digests, Quota, ShareOwner):
         check_marks(self.interface)
         lost: dict[str, str] = {}
         try:
-            check_fields(state, self.interface)
+            if not is_blank:
+                check_fields(state, self.interface)
             #: The paths to the parts that set alarms, by version.
             self.timed = {version: timed_parts(one) for version, one in self.declared.items()}
             #: The first log entry, in case this node bootstraps the cluster.
-            self.first = whole(self.interface, state, lost)
+            self.first = b"" if is_blank else whole(self.interface, state, lost)
         except TypeError as error:
             raise InvalidConfig(f"store: {error}", field="store", value=state) from None
         #: The reasons why this node refuses to bootstrap a new cluster.
@@ -128,6 +130,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
         self.repair_index: Callable[[], int] = int
         self._digests = ClassDigests()
+        #: Called with the cursor and the digest of each slice. The node sets it.
+        self.on_digest: Callable[[bytes, StateDigest], None] = lambda cursor, digest: None
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
         self.limits = Limits(self.size.accounts, self.size)
         self.use_plan(AMPLE_PLAN)
@@ -154,6 +158,18 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def index(self) -> int:
         """The index of the last command."""
         return self._moment.index
+
+    @property
+    def time_us(self) -> int:
+        """The time of the last command."""
+        return round(self._moment.now * 1e6)
+
+    def blank_copy(self) -> Machine:
+        """Returns a machine of the same class that has no state, and repeats no warnings."""
+        kind: Any = type(self._own)
+        copy = Machine(kind.__new__(kind), is_blank=True)
+        copy._warned = self._warned
+        return copy
 
     @property
     def alarmed(self) -> asyncio.Event:
@@ -203,7 +219,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """Hashes a slice of the state, for comparison with the other nodes."""
         if not self.has_begun:
             return StateDigest([])
-        return await self._digests.digest(self.interface, self.state, cursor)
+        digest = await self._digests.digest(self.interface, self.state, cursor)
+        self.on_digest(cursor, digest)
+        return digest
 
     # ---- commands ----------------------------------------------------------------------------------------------------
 

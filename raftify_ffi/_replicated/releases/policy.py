@@ -135,7 +135,6 @@ _TABLE: Final = {
     Occasion.DIFFERING_REPLAY: {
         Verdict.ACCEPTED: _NOTICE,
         Verdict.UNMARKED: _REFUSE_OR_REPORT,
-        Verdict.UNKNOWN: _REPORT,
     },
     Occasion.DIFFERING_STATE: {
         Verdict.UNMARKED: _REFUSE_OR_ALLOW,

@@ -245,7 +245,9 @@ impl Checks {
             || pass.starts.iter().any(|(id, start)| schedule.checked.get(id) != Some(start));
         // A lone member still has to clear the alarm after the others were removed.
         let useful = pass.starts.len() > 1 || (pass.skipped.is_empty() && !differences(&local.cluster).is_empty());
-        (requested_index != 0 || (is_time && changed && useful)).then(|| {
+        // An application with a fingerprint records its hashes, even if it is alone (S47, checked replay).
+        let records_alone = !local.config.code.is_empty() && local.cluster.voters == [local.id];
+        (requested_index != 0 || (is_time && changed && (useful || records_alone))).then(|| {
             self.schedule.began_at = local.now;
             pass
         })

@@ -1,0 +1,202 @@
+"""Checks that another release replays the log to the state that the node had (S47, checked replay).
+
+The check is a dry run, and ends before the engine opens the directory. So a refused release has
+not served, voted or written anything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from typing import Final
+
+from .._apply.decimal_context import DecimalContext
+from .._apply.global_settings import SettingsTracker
+from .._apply.replies import text_of
+from .._bridge.recording import Recording, recorded
+from .._errors import StorageError, WrongDirectory
+from .._ffi.offline import inspect
+from .._model.digests import StateDigest
+from .._model.reentrancy import enter_store
+from .._replicated.api.nodes import (
+    STATE_HASHES_FILE,
+    Action,
+    DryRun,
+    HashedSlice,
+    Likeness,
+    Machine,
+    Occasion,
+    Pair,
+    ReleaseIds,
+    ReplayDifference,
+    StateHashes,
+    difference_text,
+    unchecked_text,
+)
+from .._util.allocator import release_free_memory
+from .._util.cancel_scope import cancel_all
+from .._util.threads import in_thread
+from .changed_code import CodeWatch
+from .hash_writer import HashWriter
+from .running import RunningNode
+
+_CLOSE_POLL_INTERVAL_S: Final = 0.05
+_DIFFERENCE_REPORT: Final = "differing replay"
+_UNCHECKED_REPORT: Final = "unchecked replay"
+
+
+class ReplayCheck:
+    """Compares a replay with the hashes of earlier runs, and records those of this run."""
+
+    def __init__(self, node: RunningNode, machine: Machine, code: CodeWatch) -> None:
+        """Blocks on disk I/O."""
+        self._node = node
+        self._machine = machine
+        self._code = code
+        self._release = ReleaseIds.of(code.release)
+
+        file = code.directory / STATE_HASHES_FILE
+        self._hashes = StateHashes.read(file)
+        self.writer = HashWriter(node, self._hashes, file)
+        self._slices = self._slices_to_check()
+
+        #: The index of the snapshot that the state was restored from.
+        self._restored_index = 0
+        self._checked_index = 0
+        #: Why the dry run has ended early.
+        self._obstacle = ""
+        self._has_reported_unchecked = False
+
+    def _pair(self, other: ReleaseIds) -> Pair:
+        return self._code.policy.pair(self._code.record.with_known_source(other.release()))
+
+    def _slices_to_check(self) -> list[HashedSlice]:
+        passes = [one for one in self._hashes.passes() if self._pair(one[0].release).likeness is Likeness.DIFFERENT]
+        if not passes:
+            return []
+
+        try:
+            report = inspect(self._code.directory, limit=0)
+        except (OSError, StorageError):
+            return []  # the engine reports what is wrong with the directory
+        if report.get("is_state_invalid"):
+            return []  # a snapshot will replace the state that was hashed (S48, canary)
+
+        snapshot_index = (report["snapshot"] or {}).get("index", 0)
+        slices = []
+        for one in passes:
+            if one[0].index > snapshot_index and one[0].digest_version == self._machine.digest_version:
+                slices += one
+        return slices
+
+    # ---- before the engine opens the directory -----------------------------------------------------------------------
+
+    @property
+    def is_due(self) -> bool:
+        return bool(self._slices)
+
+    async def run(self, is_closed: Callable[[], bool]) -> None:
+        """Raises `WrongDirectory` if this release must not replay the log."""
+        text = "replaying the log up to index %d on a copy of the state, because another release has applied it"
+        self._node.log.info(text, self._slices[-1].index)
+
+        # A task of its own keeps the commands from changing the context of this one.
+        task = asyncio.create_task(self._dry_run())
+        try:
+            while not task.done():
+                if is_closed():
+                    raise self._node.closed_during_startup()
+                await asyncio.wait([task], timeout=_CLOSE_POLL_INTERVAL_S)
+        finally:
+            await cancel_all([task])
+
+        # The node may have no memory for two states.
+        gc.collect()
+        release_free_memory()
+
+        difference = task.result()
+        if difference is not None:
+            self._judge(difference)
+
+    async def _dry_run(self) -> ReplayDifference | None:
+        enter_store()
+        DecimalContext().enter()
+        SettingsTracker().start()
+
+        try:
+            with ExitStack() as files:
+                recording = await self._copy_log(files)
+                dry_run = DryRun(self._machine.blank_copy(), recording)
+                difference = await dry_run.first_difference(self._slices)
+        except Exception as error:  # only other hashes are evidence against a release
+            self._obstacle = f"the check failed ({text_of(error)})"
+            return None
+
+        self._checked_index = dry_run.checked_index
+        return difference
+
+    async def _copy_log(self, files: ExitStack) -> Recording:
+        """Prefers the node's own disk, because the temporary directory is often in memory."""
+        directory = self._code.directory
+
+        def copy() -> Recording:
+            with suppress(OSError, StorageError):
+                return files.enter_context(recorded(directory, as_at_start=True, copy_to=directory))
+            return files.enter_context(recorded(directory, as_at_start=True))
+
+        return await in_thread(copy)
+
+    def _judge(self, difference: ReplayDifference) -> None:
+        pair = self._pair(difference.recorded.release)
+        action = pair.decide(Occasion.DIFFERING_REPLAY)
+        text = difference_text(difference, pair, action)
+        if action is Action.REFUSE:
+            raise WrongDirectory(text)
+
+        self._checked_index = difference.recorded.index
+        self._code.set_report(_DIFFERENCE_REPORT, text, is_error=action is Action.REPORT)
+        if action is Action.REPORT:
+            self._code.has_differing_replay = True
+        else:
+            self._hashes.clear()
+
+    # ---- while the node runs -----------------------------------------------------------------------------------------
+
+    def begin(self, snapshot_index: int) -> None:
+        """Called when the engine has opened the directory, before anything is applied."""
+        self._restored_index = snapshot_index
+        self._machine.on_digest = self._record
+        self._code.on_replay = self._note_replayed
+        self.writer.write_soon()
+
+    def note_restore(self, index: int) -> None:
+        """Called when the engine asks for the restore of a snapshot."""
+        if index <= self._restored_index:
+            return
+        self._restored_index = index
+        if self._code.record.is_restored:
+            return  # the snapshot is that of this node's own replay
+
+        self._checked_index = index
+        self._code.has_differing_replay = False
+        self._code.set_report(_DIFFERENCE_REPORT, "", is_error=True)
+        self._code.set_report(_UNCHECKED_REPORT, "", is_error=False)
+
+    def _note_replayed(self, index: int) -> None:
+        if index > self._checked_index and not self._has_reported_unchecked:
+            self._has_reported_unchecked = True
+            text = unchecked_text(index, self._code.replays_until, self._obstacle)
+            self._code.set_report(_UNCHECKED_REPORT, text, is_error=False)
+
+    def _record(self, cursor: bytes, digest: StateDigest) -> None:
+        # The hashes of a rewritten state would count against the release that restores the right one.
+        if self._code.has_rewritten_history or self._machine.index <= self._restored_index:
+            self._hashes.abandon_pass()
+            return
+
+        hashed = HashedSlice.of(self._release, self._machine, cursor, digest)
+        if hashed is not None:
+            self._hashes.add(hashed)
+            self.writer.write_soon()
