@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -14,6 +14,8 @@ from ._persisted import report
 
 if TYPE_CHECKING:
     from ..testing._rehearsal import Rehearsal, Review
+
+_NOTHING_TO_COMPARE: Final = "give the directory of a node, or compare two Replicated classes with --against"
 
 
 @click.command(short_help="Check new code before you deploy it, with or without a real log.")
@@ -27,8 +29,8 @@ def rehearse(
 ) -> None:
     """Check code that you are about to deploy.
 
-    Without DIR, list each difference between the classes of --store and --against, with what to write for it. The exit
-    code is 1 if a marker is missing.
+    Without DIR, list the edits between the source of --store and --against, and the markers that they need. The exit
+    code is 1 if a marker is missing. This cannot tell what an edit does, so also run it with DIR.
 
     With DIR, the directory of one node, also replay its snapshot and log. The exit code is then 1 if a command's outcome
     differs, or a node would stop. With --against, the new code is compared with the deployed code. It is always compared with itself in a second
@@ -39,31 +41,72 @@ def rehearse(
     DIR, and the node may be running.
     """
     from ..testing._process import ProcessFailed
-    from ..testing._rehearsal import rehearse, review
+    from ..testing._rehearsal import load, rehearse, review
+
+    if directory is not None:
+        report(directory, 0, 0)  # names a wrong directory
+    elif against is None:
+        raise InvalidUsage(_NOTHING_TO_COMPARE)
 
     try:
-        found = None
-        if directory is not None:
-            report(directory, 0, 0)  # names a wrong directory
-            found = rehearse(Path(directory), store, against)
-        changes = None if against is None else review(store, against, accept_code, found.version if found else 0)
+        new, old = load(store, against)
+        found = None if directory is None else rehearse(Path(directory), new, old)
     except ProcessFailed as error:
         raise InvalidUsage(error.reason) from error
 
+    changes = None
+    if old is not None:
+        changes = review(new.described, old.described, accept_code, found.version if found else 0)
     if changes is not None and not _render.wants_json(output):
         _print_changes(changes)
+
     if found is not None:
         _report_replay(found, changes, against, output)
     elif changes is not None:
         _report_changes(changes, output)
     else:
-        raise InvalidUsage("give the directory of a node, or compare two Replicated classes with --against")
+        raise InvalidUsage(_NOTHING_TO_COMPARE)
 
 
 def _print_changes(changes: Review) -> None:
-    lines = [f"ok: {one}" for one in changes.marked] + [f"unmarked: {one}" for one in changes.problems]
+    _print([f"source: {edit}" for edit in changes.edits])
+    _print([f"ok: {one}" for one in changes.marked])
+    _print([f"unmarked: {one}" for one in changes.problems])
+
+
+def _print(lines: list[str]) -> None:
     for line in lines:
         click.echo(_render.printable(line))
+
+
+def _notes(changes: Review | None, found: Rehearsal | None) -> list[str]:
+    """Returns what this run could not check, and what its exit code does not tell."""
+    notes = []
+    if found is not None and not found.commands:
+        notes.append(
+            "The log has no commands to replay. Use the directory of a node that has applied some since its last snapshot."
+        )
+    if changes is None:
+        return notes
+
+    if changes.shared_modules:
+        names = ", ".join(f"`{name}`" for name in changes.shared_modules)
+        notes.append(f"Both releases use the same copy of {names}, so no edit there can show.")
+    notes += [f"`{name}` cannot be inspected, so it may lack a marker." for name in changes.uninspected]
+    if changes.unknown_source:
+        notes.append(f"The source cannot be compared, because {changes.unknown_source}.")
+
+    if found is None and (changes.edits or changes.unknown_source):
+        notes.append(
+            "Only a replay shows whether the commands behave as before. Run this again with the "
+            "directory of a running node: raftify_cli rehearse DIR --store … --against …"
+        )
+    if found is not None and found.difference is None and changes.problems:
+        note = 'A marker is missing, so a node with changed_code="refuse" would not start.'
+        if changes.accept_code:
+            note += f' If the commands behave as before, set accept_code="{changes.accept_code}".'
+        notes.append(note)
+    return notes
 
 
 def _changes_as_json(changes: Review) -> dict[str, Any]:
@@ -71,16 +114,18 @@ def _changes_as_json(changes: Review) -> dict[str, Any]:
         "marked": [one.text for one in changes.marked],
         "unmarked": [str(one) for one in changes.problems],
         "accept_code": changes.accept_code,
+        "edits": changes.edits,
     }
 
 
 def _report_changes(changes: Review, output: str | None) -> None:
+    notes = _notes(changes, None)
     if _render.wants_json(output):
-        _render.print_json(_changes_as_json(changes))
+        _render.print_json(_changes_as_json(changes) | {"notes": notes})
         for one in changes.problems:  # for the log of a CI job
             click.echo(_render.printable(f"unmarked: {one}"), err=True)
-    elif not changes.problems:
-        click.echo("No marker is missing.")
+    else:
+        _print(notes if changes.problems else ["No marker is missing.", *notes])
 
     if changes.accept_code:
         raise CliError(
@@ -95,7 +140,7 @@ def _report_changes(changes: Review, output: str | None) -> None:
 def _report_replay(found: Rehearsal, changes: Review | None, against: str | None, output: str | None) -> None:
     difference, first = found.difference, found.first_raised
     if _render.wants_json(output):
-        told = asdict(found)
+        told = asdict(found) | {"notes": _notes(changes, found)}
         told["first_raised"] = None if first is None else {"index": first[0], "text": first[1]}
         _render.print_json(told if changes is None else told | _changes_as_json(changes))
     else:
@@ -103,15 +148,15 @@ def _report_replay(found: Rehearsal, changes: Review | None, against: str | None
         lines = [f"{begin}{found.commands} commands, {found.refused} of them refused"]
         if first is not None:
             lines.append(f"{found.raised} raised another exception, the first at index {first[0]}: {first[1]}")
-        if not found.compared_states:
+        if not found.compared_states and difference is None:
             lines.append("The two state machines encode their snapshots differently, so only results were compared.")
         if found.newest > found.version and not found.not_upgraded:
             lines.append(
                 f"Version {found.newest} can be activated on this state; the active version is {found.version}."
             )
-        if difference is None:
+        if difference is None and found.commands:
             lines.append(f"All outcomes are identical{' in both state machines' if against else ' in each process'}.")
-        _render.console().print("\n".join(map(_render.printable, lines)), markup=False)
+        _print(lines + _notes(changes, found))
     if difference is not None:
         where = (
             f"the command at index {difference.index}, {difference.command},"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import inspect
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import suppress
@@ -63,6 +64,19 @@ class Alone:
             inactive = {(cls, name) for cls, name, _, _ in inactive_fields(interface)}
             return state_of_object(self.machine.state, interface.name, inactive)
         return {"its snapshot": repr(await self.snapshot())}
+
+    async def digest(self) -> bytes:
+        """Hashes the state of a `Replicated` object as nodes do when they compare theirs (S25)."""
+        assert self.machine is not None
+        hasher = hashlib.sha256()
+        cursor = b""
+        while True:
+            digest = await self.machine.digest(cursor)
+            for part in digest.parts or ():
+                hasher.update(part.hash)
+            cursor = digest.next
+            if not cursor:
+                return hasher.digest()
 
     async def snapshot(self) -> bytes:
         return await snapshot_of(self.store)

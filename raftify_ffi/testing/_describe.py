@@ -2,31 +2,54 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
-from .._replicated.api.nodes import Release, fingerprint_of, release_of
+from .._replicated.api.nodes import Release, fingerprint_of, release_of, source_digests_of
+from .._util.imported_files import globals_of
+from .._util.module_origins import is_application
 from ._alone import Alone
 
 
 class Describe(msgspec.Struct, frozen=True, tag=True):
     """A request for the release's schemas and fingerprint."""
 
+    module: str
+
 
 class Described(msgspec.Struct):
     versions: list[int]
+    #: The file of the requested module, and those of all imported modules of the application.
+    file: str
+    files: dict[str, str]
     #: None for a byte-level store.
     release: Release | None = None
     #: The versions that must not be activated, each with the reason.
     obstacles: dict[int, str] = {}
 
 
-async def describe(factory: Callable[[], Any]) -> Described:
+async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     alone = Alone(factory())
     machine = alone.machine
     versions = [number for number, _ in alone.store.supported_versions] or [1]
+    files = _application_files(request.module.partition(".")[0])
+    file = files.get(request.module, "")
     if machine is None:
-        return Described(versions)
-    return Described(versions, release_of(machine.declared, fingerprint_of(machine.declared)), dict(machine.obstacles))
+        return Described(versions, file, files)
+
+    declared = machine.declared
+    release = release_of(declared, fingerprint_of(declared), source_digests_of(declared))
+    return Described(versions, file, files, release, dict(machine.obstacles))
+
+
+def _application_files(package: str) -> dict[str, str]:
+    files = {}
+    for name, module in sys.modules.copy().items():
+        file = globals_of(module).get("__file__")
+        if isinstance(file, str) and is_application(name, file, [package]) and os.path.isfile(file):
+            files[name] = os.path.realpath(file)
+    return files

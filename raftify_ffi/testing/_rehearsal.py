@@ -7,18 +7,17 @@ and clocks, and the previous code, if given, runs in a third.
 from __future__ import annotations
 
 import os
-import sys
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from .._bridge.recording import Recording, recorded
-from .._errors import InvalidArgument
-from .._replicated.api.nodes import Change, Comparison, Policy
+from .._replicated.api.nodes import Change, Comparison, Policy, Verdict
 from .._replicated.api.stored import shown
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
+from ._programs import check_own_modules, locate, shared_modules
 from ._replay_log import Replayed, ReplayLog
 from ._states import contrasted
 from ._worker import Setup
@@ -27,6 +26,8 @@ from ._worker import Setup
 _CHECKSUM_BYTES: Final = 8
 #: The number of states that are compared in one replay.
 _STATES_PER_REPLAY: Final = 16
+#: How much state the first replay may hash in all, if each state is as large as the snapshot and log.
+_CHECKPOINT_BUDGET_BYTES: Final = 8 << 20
 _MAX_QUOTED_CHARS: Final = 300
 
 
@@ -60,22 +61,12 @@ class Rehearsal:
     compared_states: bool
 
 
-def program(spec: str) -> Setup:
-    """Locates a state machine given as `module:Class`, or as `path/to/file.py:Class` for code in another directory."""
-    where, _, name = spec.rpartition(":")
-    if not where or not name:
-        raise InvalidArgument(f"{spec}: expected module:Class or path/to/file.py:Class, for instance bank:Accounts")
-    found = [os.path.abspath(part) for part in sys.path if part]
-    if not where.endswith(".py"):
-        return Setup([os.getcwd(), *found], where, "", name)
-    file = Path(where).absolute()
-    if not file.is_file():
-        raise InvalidArgument(f"{spec}: the file {where} does not exist")
-    # Import the module by its full name, so that it can import the rest of its package.
-    root, module = file.parent, file.stem
-    while (root / "__init__.py").exists():
-        root, module = root.parent, f"{root.name}.{module}"
-    return Setup([str(root), *(part for part in found if part != os.getcwd())], module, str(file), name)
+class Program(NamedTuple):
+    """One release: how the user has named it, where it is, and what it defines."""
+
+    spec: str
+    setup: Setup
+    described: Described
 
 
 @dataclass(frozen=True)
@@ -86,21 +77,38 @@ class Review:
     problems: list[Change]
     #: The value of `accept_code` that would remove all problems, if there is one.
     accept_code: str | None
+    #: The edits of the source, and why they are unknown if they are.
+    edits: list[str]
+    unknown_source: str
+    #: The modules that both releases import from the same file.
+    shared_modules: list[str]
+    #: The commands for which the analysis cannot tell whether they need a marker.
+    uninspected: list[str]
 
 
-def described(*specs: str) -> list[Described]:
+def load(store: str, against: str | None) -> tuple[Program, Program | None]:
+    """Imports the new release, and the previous one if it is given."""
+    specs = [store] if against is None else [store, against]
+    setups = locate(specs)
     with ExitStack() as stack:
-        processes = [stack.enter_context(Process(program(spec), ENVIRONMENTS[0])) for spec in specs]
-        for process in processes:
-            process.ask(Describe())
-        return [process.answer(Described) for process in processes]
+        processes = [stack.enter_context(Process(setup, ENVIRONMENTS[0])) for setup in setups]
+        for process, setup in zip(processes, setups):
+            process.ask(Describe(setup.module))
+        described = [process.answer(Described) for process in processes]
+
+    new = Program(store, setups[0], described[0])
+    if against is None:
+        return new, None
+    old = Program(against, setups[1], described[1])
+    check_own_modules(old.spec, old.described, new.described)
+    check_own_modules(new.spec, new.described, old.described)
+    return new, old
 
 
-def review(store: str, against: str, accept_code: str | None = None, active: int = 0) -> Review | None:
+def review(new: Described, old: Described, accept_code: str | None = None, active: int = 0) -> Review | None:
     """Compares two releases without data, or returns None unless both are classes. `active` defaults to the newest
     version that both have.
     """
-    new, old = described(store, against)
     if new.release is None or old.release is None:
         return None
     if not active:
@@ -116,25 +124,36 @@ def review(store: str, against: str, accept_code: str | None = None, active: int
     obstacles = [Change(*text.split("; ", 1)) for version, text in new.obstacles.items() if version > active]
     problems = comparison.problems() + obstacles
     can_accept = problems and not (comparison.of_schema or obstacles)
-    return Review(marked, problems, comparison.hash if can_accept else None)
+    verdicts = pair.commands(active, may_be_older=False)
+    return Review(
+        marked,
+        problems,
+        accept_code=comparison.hash if can_accept else None,
+        edits=pair.edits(),
+        unknown_source=new.release.source.unknown_reason or old.release.source.unknown_reason,
+        shared_modules=shared_modules(new, old),
+        uninspected=[name for name, verdict in verdicts.items() if verdict is Verdict.UNKNOWN],
+    )
 
 
-def rehearse(directory: Path, store: str, against: str | None = None) -> Rehearsal:
-    """Replays the log in `directory`. `store` and `against` name state machines, as described in `program`."""
-    new, old = program(store), None if against is None else program(against)
+def rehearse(directory: Path, new: Program, old: Program | None) -> Rehearsal:
+    """Replays the log in `directory`."""
+    releases = [one.described for one in (new, old) if one is not None]
+    are_classes = all(one.release is not None for one in releases)
     with ExitStack() as stack:
         recording = stack.enter_context(recorded(directory))
-        if recording.changes and not _can_replay(recording, described(*filter(None, (store, against)))):
+        if recording.changes and not _can_replay(recording, releases):
             stack.close()  # frees the first copy
             recording = stack.enter_context(recorded(directory, as_at_start=True))
+
         files = [file for file in (recording.snapshot, recording.commands) if file >= 0]
-        first = stack.enter_context(Process(new, ENVIRONMENTS[0], files))
-        pairs = [(first, stack.enter_context(Process(new, ENVIRONMENTS[1], files)), "in one process", "in another")]
+        first = stack.enter_context(Process(new.setup, ENVIRONMENTS[0], files))
+        second = stack.enter_context(Process(new.setup, ENVIRONMENTS[1], files))
+        pairs = [_Pair(first, second, "in one process", "in another")]
         if old is not None:
-            pairs.append(
-                (first, stack.enter_context(Process(old, ENVIRONMENTS[0], files)), f"in {store}", f"in {against}")
-            )
-        return _compare(recording, pairs)
+            previous = stack.enter_context(Process(old.setup, ENVIRONMENTS[0], files))
+            pairs.append(_Pair(first, previous, f"in {new.spec}", f"in {old.spec}", uses_digests=are_classes))
+        return _compare(recording, pairs, _checkpoints(recording) if are_classes else [0, recording.count])
 
 
 def _can_replay(recording: Recording, releases: list[Described]) -> bool:
@@ -145,23 +164,56 @@ def _can_replay(recording: Recording, releases: list[Described]) -> bool:
     return len(codes) < 2 or not any(codes[0].activation_changes(codes[1], one.number) for one in recording.changes)
 
 
-def _compare(recording: Recording, pairs: list[tuple[Process, Process, str, str]]) -> Rehearsal:
-    request = ReplayLog(recording, recording.count, [0, recording.count])
-    processes = dict.fromkeys(process for pair in pairs for process in pair[:2])
+class _Pair(NamedTuple):
+    """Two processes to compare, and how a message names each."""
+
+    one: Process
+    other: Process
+    here: str
+    there: str
+    #: Two releases may name their records and enums differently, which only the nodes' digests ignore.
+    uses_digests: bool = False
+
+    def replay(self, request: ReplayLog) -> tuple[Replayed, Replayed]:
+        self.one.ask(request)
+        self.other.ask(request)
+        return self.one.answer(Replayed), self.other.answer(Replayed)
+
+    def states(self, run: Replayed) -> list[bytes]:
+        return run.digests if self.uses_digests else run.states
+
+
+def _checkpoints(recording: Recording) -> list[int]:
+    """Returns the command counts after which to compare states. Later commands may overwrite a difference."""
+    size = sum(os.fstat(file).st_size for file in (recording.snapshot, recording.commands) if file >= 0)
+    step = 1 + recording.count * size // _CHECKPOINT_BUDGET_BYTES
+    return [*range(0, recording.count, step), recording.count]
+
+
+def _compare(recording: Recording, pairs: list[_Pair], states_at: list[int]) -> Rehearsal:
+    request = ReplayLog(recording, recording.count, states_at)
+    processes = dict.fromkeys(process for pair in pairs for process in (pair.one, pair.other))
     for process in processes:
         process.ask(request)
     runs = {process: process.answer(Replayed) for process in processes}
-    mine = runs[pairs[0][0]]
+    mine = runs[pairs[0].one]
+
     found: Difference | None = None
     compared = True
-    for one, other, here, there in pairs:
-        comparable = runs[one].states[:1] == runs[other].states[:1]
-        compared &= comparable
-        number = _first(recording, one, other, runs[one], runs[other], comparable)
+    for pair in pairs:
+        theirs = runs[pair.other]
+        number = _first_differing_outcome(mine, theirs)
+        # A byte-level store shows only its snapshot, whose encoding may have changed.
+        if (mine.digests and theirs.digests) or mine.states[:1] == theirs.states[:1]:
+            number = _first_difference(request, pair, mine, theirs, number)
+        else:
+            compared = False
+
         if number is not None:
-            difference = _told(recording, one, other, number, here, there)
+            difference = _difference_at(recording, pair, number)
             if found is None or difference.index < found.index:
                 found = difference
+
     if found is None and mine.stopped:
         found = Difference(mine.index, _command(mine.command), f"a node would stop: {mine.stopped}")
     return Rehearsal(
@@ -178,34 +230,35 @@ def _compare(recording: Recording, pairs: list[tuple[Process, Process, str, str]
     )
 
 
-def _both(one: Process, other: Process, request: ReplayLog) -> tuple[Replayed, Replayed]:
-    one.ask(request)
-    other.ask(request)
-    return one.answer(Replayed), other.answer(Replayed)
-
-
-def _first(
-    recording: Recording, one: Process, other: Process, mine: Replayed, theirs: Replayed, comparable: bool
-) -> int | None:
-    """Returns the number of the first command on which the two runs differ, or None."""
-    alike = _alike(mine.outcomes, theirs.outcomes)
-    outcomes_differ = mine.outcomes != theirs.outcomes or bool(mine.stopped) != bool(theirs.stopped)
-    if not outcomes_differ and (not comparable or mine.states == theirs.states):
+def _first_differing_outcome(mine: Replayed, theirs: Replayed) -> int | None:
+    if mine.outcomes == theirs.outcomes and bool(mine.stopped) == bool(theirs.stopped):
         return None
+    return _alike(mine.outcomes, theirs.outcomes) + 1
+
+
+def _first_difference(
+    request: ReplayLog, pair: _Pair, mine: Replayed, theirs: Replayed, high: int | None
+) -> int | None:
+    """Returns the number of the first command after which the states differ, or else `high`."""
     # The states are the same after `low` commands, and something differs at the command `high`.
-    low, high = 0, alike + 1 if outcomes_differ else recording.count
-    if not comparable:
-        return high
-    while high - low > 1:
-        step = max(1, (high - low) // _STATES_PER_REPLAY)
-        looks = sorted({*range(low + step, high, step), high - 1})
-        here, there = _both(one, other, ReplayLog(recording, looks[-1], looks))
-        for look, state, its in zip(looks, here.states, there.states):
-            if state != its:
-                high = look
+    low = 0
+    while True:
+        for number, state, its in zip(request.states_at, pair.states(mine), pair.states(theirs)):
+            if high is not None and number >= high:
                 break
-            low = look
-    return high
+            if state == its:
+                low = number
+            else:
+                high = number
+        if high is None or high - low <= 1:
+            return high
+
+        step = max(1, (high - low) // _STATES_PER_REPLAY)
+        numbers = sorted({*range(low + step, high, step), high - 1})
+        request = ReplayLog(request.recording, high - 1, numbers)
+        mine, theirs = pair.replay(request)
+        if mine.stopped or theirs.stopped:  # it may lack the states that would narrow the range
+            return high
 
 
 def _alike(mine: bytes, theirs: bytes) -> int:
@@ -222,8 +275,9 @@ def _alike(mine: bytes, theirs: bytes) -> int:
     )
 
 
-def _told(recording: Recording, one: Process, other: Process, number: int, here: str, there: str) -> Difference:
-    mine, theirs = _both(one, other, ReplayLog(recording, number, details=True))
+def _difference_at(recording: Recording, pair: _Pair, number: int) -> Difference:
+    here, there = pair.here, pair.there
+    mine, theirs = pair.replay(ReplayLog(recording, number, details=True))
     first = theirs if theirs.stopped and not mine.stopped else mine
     index, command = first.index, _command(first.command)
     if mine.stopped != theirs.stopped:

@@ -33,7 +33,9 @@ class ReplayLog(msgspec.Struct, frozen=True, tag=True):
 class Replayed(msgspec.Struct):
     #: The checksum of each command's outcome, 8 bytes long.
     outcomes: bytes = b""
+    #: The checksums of the state's text, and for a class also the digests that nodes compare.
     states: list[bytes] = []
+    digests: list[bytes] = []
     #: How many commands raised `Refused`, and how many raised anything else.
     refused: int = 0
     raised: int = 0
@@ -81,27 +83,37 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
 async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
     outcomes = bytearray()
     wanted = set(request.states_at)
-
-    async def look(number: int) -> None:
-        if number in wanted:
-            done.states.append(hashlib.sha256(repr(await alone.state()).encode("utf-8", "replace")).digest())
-
-    await look(0)
-    before: State = {}
     changes = deque(request.recording.changes)
-    for number, (command, applied) in enumerate(request.recording.entries(), start=1):
-        if number > request.until:
-            break
-        while changes and changes[0].index < applied.index:
+
+    async def record_state(number: int) -> None:
+        if number not in wanted:
+            return
+        done.states.append(hashlib.sha256(repr(await _state_of(alone)).encode("utf-8", "replace")).digest())
+        if alone.machine is not None:
+            done.digests.append(await alone.digest())
+
+    async def activate_before(index: int) -> None:
+        while changes and changes[0].index < index and not done.stopped:
             change = changes.popleft()
             alone.format = request.recording.format_at(change.index)
             if reason := await alone.enter(change.index, change.number):
-                done.stopped, done.index = reason, change.index
-                return
-        alone.format = request.recording.format_at(applied.index)
+                done.stopped, done.index, done.command = reason, change.index, b""
+
+    await record_state(0)
+    if request.details and not request.until:
+        done.changed = await _state_of(alone)
+
+    before: State = {}
+    for number, (command, applied) in enumerate(request.recording.entries(), start=1):
+        if number > request.until:
+            break
         last = request.details and number == request.until
         if last:
-            before = await alone.state()
+            before = await _state_of(alone)
+        await activate_before(applied.index)
+        if done.stopped:
+            break
+        alone.format = request.recording.format_at(applied.index)
         try:
             answer = await alone.apply(command, applied)
         except Exception as error:
@@ -118,10 +130,19 @@ async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
         else:
             outcome, told = b"\0" + answer, f"returned {alone.shown(answer)}" if last else ""
         outcomes += hashlib.blake2b(outcome, digest_size=8).digest()
-        await look(number)
+        await record_state(number)
         if last:
-            after = await alone.state()
+            after = await _state_of(alone)
             done.command, done.index, done.outcome = command, applied.index, told
             done.changed = {place: text for place, text in after.items() if before.get(place) != text}
             done.changed.update({place: "missing" for place in before if place not in after})
     done.outcomes = bytes(outcomes)
+    if request.until >= request.recording.count:
+        await activate_before(sys.maxsize)
+
+
+async def _state_of(alone: Alone) -> State:
+    """The log's initial state replaces whatever a class's `__init__` has set."""
+    if alone.machine is not None and not alone.machine.has_begun:
+        return {}
+    return await alone.state()

@@ -86,7 +86,7 @@ def _run(factory: Callable[[], Any], data: bytes) -> msgspec.Struct:
 
     request = msgpack.decode(data, type=Request | ReplayLog | Describe)
     if isinstance(request, Describe):
-        return asyncio.run(describe(factory))
+        return asyncio.run(describe(factory, request))
     if isinstance(request, Request):
         return asyncio.run(replay(factory, request))
     return asyncio.run(replay_log(factory, request))

@@ -7,13 +7,14 @@ from ..releases.cluster_check import ClusterView, Outcome
 from ..releases.comparison import Comparison, unused_upgrade
 from ..releases.dry_run import DryRun, ReplayDifference
 from ..releases.hashing.fingerprint import fingerprint_of
-from ..releases.policy import Action, Likeness, Occasion, Pair, Policy, listed_commands
+from ..releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict, listed_commands
 from ..releases.record import Record, read_record, record_archived_code, record_recovered_code
 from ..releases.refusals import check_directory, check_row_defaults, conflict_with_member
 from ..releases.release import Announcement, Release, Start, release_of
 from ..releases.replay_reports import difference_text, unchecked_text
 from ..releases.reports import MemberChanges, ReplayedChanges, members_text, uninspectable_text, waiting_text
 from ..releases.source_reader import source_digests_of
+from ..releases.source_syntax import digest_module
 from ..releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
 from ..size.estimate import TIME_SHARE, StateSize
 from ..versions.preflight import needs_carry_over
@@ -44,11 +45,13 @@ __all__ = [
     "Start",
     "StateHashes",
     "StateSize",
+    "Verdict",
     "answer_local_query",
     "check_directory",
     "check_row_defaults",
     "conflict_with_member",
     "difference_text",
+    "digest_module",
     "fingerprint_of",
     "inactive_fields",
     "listed_commands",

@@ -10,6 +10,7 @@ import pytest
 
 from raftify_ffi import Raft, WrongDirectory
 from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.running.cli_runner import answer, raftify_cli
@@ -71,3 +72,56 @@ async def test_a_default_may_change_once_a_snapshot_covers_its_activation(load: 
     old, new = (load(PROGRAM, SECOND, {"#more": f"limit: Annotated[int, Since(2)] = {limit}"}) for limit in (5, 9))
     await run(tmp_path, load(PROGRAM), old, old)
     assert answer(rehearse(tmp_path, new, old, "node-1"))["difference"] is None
+
+
+def difference(done: Any) -> dict[str, Any]:
+    assert done.returncode == 1, done.stderr
+    return dict(json.loads(done.stdout)["difference"])
+
+
+async def test_states_are_compared_although_the_initial_state_was_edited(load: Load, tmp_path: Path) -> None:
+    await run(tmp_path, old := load(PROGRAM), shutdown_snapshot_timeout=0)
+    initial = {"#more": "def __init__(self) -> None: self.value = 7"}
+    assert answer(rehearse(tmp_path, load(PROGRAM, initial), old, "node-1"))["compared_states"]
+
+    new = load(PROGRAM, initial, SECOND, {"@command": "@command(changed=2)", "+= 1": "+= 2"})
+    assert "Counter.value is 2 in" in difference(rehearse(tmp_path, new, old, "node-1"))["text"]
+
+
+@pytest.mark.deep
+async def test_a_difference_that_a_later_command_overwrites_is_found(load: Load, tmp_path: Path) -> None:
+    old, new = (load(PROGRAM, {"+= 1": f"= 0 if self.value else {value}"}) for value in (1, 2))
+    await run(tmp_path, old, old, shutdown_snapshot_timeout=0)
+    assert "Counter.value is 2 in" in difference(rehearse(tmp_path, new, old, "node-1"))["text"]
+
+
+@pytest.mark.deep
+async def test_a_snapshot_must_restore_to_the_same_values_under_any_names(load: Load, tmp_path: Path) -> None:
+    program = f"""
+class Colour(Enum):
+    RED = "red"
+@dataclass
+class Item:
+    size: int
+    colour: Colour
+    #hook
+{PROGRAM}
+    item: Item
+    def __init__(self) -> None: self.item = Item(1, Colour.RED)
+"""
+    await run(tmp_path, old := load(program), trailing_entries=0, shutdown_snapshot_timeout=TIMEOUT)
+    renamed = answer(rehearse(tmp_path, load(program, {"Colour": "Shade", "Item": "Thing"}), old, "node-1"))
+    assert renamed["compared_states"]
+    assert "no commands to replay" in renamed["notes"][0]
+
+    new = load(program, {"    #hook": "Item.size = property(lambda self: 5, lambda self, size: None)"})
+    found = difference(rehearse(tmp_path, new, old, "node-1"))
+    assert found["index"] == 0 and "Counter.item.size is 5 in" in found["text"]
+
+
+@pytest.mark.deep
+async def test_an_activation_after_the_last_command_counts(load: Load, tmp_path: Path) -> None:
+    first = load(PROGRAM)
+    second = load(PROGRAM, SECOND, RESET, {"command()": "command(since=2)"})
+    await run(tmp_path, first, second, shutdown_snapshot_timeout=0)
+    assert "version 2 of the state machine is active" in difference(rehearse(tmp_path, first, second, "node-1"))["text"]

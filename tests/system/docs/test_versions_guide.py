@@ -58,7 +58,8 @@ def test_the_hotel_goes_through_its_five_releases(tmp_path: Path) -> None:
             if version == 3:
                 save("hotel.py", patched(program, diff.partition("\n")[2]))
                 done = workspace.run(REHEARSE)
-                assert (done.returncode, done.stdout) == (1, f"unmarked: {error}")
+                assert done.returncode == 1 and f"unmarked: {error}" in done.stdout
+                assert "source: `hotel.State.CANCELLED` was added" in done.stdout
                 done = workspace.run("python hotel.py 1")
                 assert done.returncode == 1 and error.strip() in done.stderr
 
@@ -72,5 +73,7 @@ def test_the_hotel_goes_through_its_five_releases(tmp_path: Path) -> None:
                 nodes[node_id] = stack.enter_context(workspace.start(f"python hotel.py {node_id}"))
                 workspace.wait_settled(1, 2, 3)
                 assert answer(workspace.run("raftify_cli health 127.0.0.1:7001 --timeout 60"))["healthy"]
+                if node_id == 1:
+                    answer(workspace.run("raftify_cli verify 127.0.0.1:7001 -o json"))
             answer(workspace.run(f"raftify_cli version set 127.0.0.1:7001 {version} -o json"))
             check_calls(workspace, session)

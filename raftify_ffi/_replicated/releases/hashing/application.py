@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ...._util.module_origins import is_installed, is_standard
+from ...._util.module_origins import is_application
 from ...codec.added_values import types_within
 from ...definition.interface import Interface
 from ...definition.replicated import layout_of
@@ -66,11 +66,8 @@ class Application:
 
     def owns(self, module: str | None) -> bool:
         """Returns whether a module belongs to the application."""
-        package = (module or "").partition(".")[0]
         file = getattr(sys.modules.get(module or ""), "__file__", None)
-        if package == PACKAGE or is_standard(package, file):
-            return False
-        return package in self._packages or not is_installed(package, file)
+        return is_application(module or "", file, self._packages)
 
     def classes_by_name(self, version: int) -> list[type[Any]]:
         classes = [
