@@ -394,6 +394,23 @@ def kind_at(kind: Kind, version: int) -> Kind:
     return analyze_type(kind.annotation, version) if max(kind.marks, default=0) > version else kind
 
 
+class OlderKinds:
+    """Shares the results of `kind_at`, because many commands of a class use the same types."""
+
+    def __init__(self) -> None:
+        self._known: dict[object, Kind] = {}
+
+    def at(self, kind: Kind, version: int) -> Kind:
+        if not (kind.additions or kind.added_values):
+            return kind
+
+        key = kind.text, kind.classes, version  # an annotation need not be hashable
+        known = self._known.get(key)
+        if known is None or known.annotation != kind.annotation:
+            known = self._known[key] = kind_at(kind, version)
+        return known
+
+
 def _is_plain(field: seen.Field) -> bool:
     kind = bare(field.type)
     return type(kind) in _LOSSLESS_TYPES and not isinstance(kind, seen.FloatType)

@@ -7,12 +7,15 @@ same description, and a state's head has the exact one beside it.
 
 from __future__ import annotations
 
+import bisect
 import hashlib
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from msgspec import msgpack
 
+from ..codec.additions import Addition
+from ..codec.annotations import OlderKinds
 from .alarm_handlers import possibly_undecorated
 from .interface import Interface
 from .signature import Signature
@@ -49,21 +52,25 @@ def undecorated_by_hash(interface: Interface) -> dict[str, list[str]]:
     interface = interface.in_format(1)
     commands = interface.commands | interface.part_commands
     added = {name: _added_to_result(signature, interface.version) for name, signature in commands.items()}
+    kinds = OlderKinds()
+    before = {name: commands[name].at(version - 1, kinds).text for name, version in added.items() if version}
 
     found: dict[bytes, list[str]] = {hash_of(interface): []}
     for lowest in {0, *added.values()}:
-        shorter = {name: commands[name].at(version - 1).text for name, version in added.items() if version > lowest}
+        shorter = {name: text for name, text in before.items() if added[name] > lowest}
         found |= {_hash(interface, shorter, handlers): handlers for handlers in possibly_undecorated(interface)}
     return {hash[:8].hex(): handlers for hash, handlers in found.items()}
 
 
 def _added_to_result(signature: Signature, version: int) -> int:
     """Returns the newest version up to this one that added a field to the command, if only to its result. Otherwise 0."""
-    to_arguments, to_result = (
-        max((one.version for one in additions if one.version <= version), default=0)
-        for additions in (signature.additions, signature.result_kind.additions)
-    )
-    return to_result if to_result > to_arguments else 0
+    to_result = _last_addition(signature.result_kind.additions, version)
+    return to_result if to_result > _last_addition(signature.additions, version) else 0
+
+
+def _last_addition(oldest_first: tuple[Addition, ...], version: int) -> int:
+    count = bisect.bisect_right(oldest_first, version, key=lambda one: one.version)
+    return oldest_first[count - 1].version if count else 0
 
 
 def written_description(interface: Interface) -> dict[str, Any]:
@@ -89,14 +96,16 @@ def _commands_in_0_2_0(interface: Interface) -> dict[str, str]:
     """Returns the commands that 0.2.0 describes differently while this is the newest version of the class."""
     declared = interface.cls.__raftify__
     found: dict[str, str] = {}
+    signatures: dict[int, dict[Signature, Signature]] = {}
     for name, signature in (interface.commands | interface.part_commands).items():
         newest = _added_to_result(signature, interface.version)
         before = declared.versions.get(newest - 1)
         # Up to release 0.5.0, a class did not cover the versions before a gap.
         if before is not None and before.version >= max(declared.gaps, default=0):
-            for one in _signatures(before):
-                if one.declared is signature.declared:
-                    found[name] = one.text
+            if before.version not in signatures:
+                signatures[before.version] = {one.declared: one for one in _signatures(before)}
+            if older := signatures[before.version].get(signature.declared):
+                found[name] = older.text
     return found
 
 

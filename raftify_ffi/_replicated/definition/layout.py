@@ -18,7 +18,7 @@ import msgspec
 from ..._legacy.format_1_messages import message_in
 from ..._util.introspect import signature
 from ..codec.added_values import find_value
-from ..codec.annotations import Kind, analyze_type, kind_at
+from ..codec.annotations import Kind, OlderKinds, analyze_type, kind_at
 from ..codec.shapes import Shape
 from ..codec.validation import check_shape
 from ..codec.values import Codec
@@ -82,9 +82,10 @@ class Layout:
         later = {name: Added(NO_FORMAT, one.default) for name, one in self.marked.items() if one.version > version}
         older = copy.copy(self)
         older.added = self.added | later
-        older.fields = {name: kind_at(kind, version) for name, kind in self.fields.items() if name not in later}
+        kinds = OlderKinds()
+        older.fields = {name: kinds.at(kind, version) for name, kind in self.fields.items() if name not in later}
         older.parts = {name: part.at(version) for name, part in self.parts.items() if name not in later}
-        older.commands = {name: signature.at(version) for name, signature in self.commands.items()}
+        older.commands = {name: signature.at(version, kinds) for name, signature in self.commands.items()}
         return older
 
     def create_parts(self, version: int, state: Any) -> None:

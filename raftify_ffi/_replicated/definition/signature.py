@@ -16,7 +16,7 @@ from msgspec import msgpack
 from ..._errors import InvalidArgument, Refused
 from ..codec.added_values import AddedValue, find_value
 from ..codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
-from ..codec.annotations import Kind, analyze_type, kind_at
+from ..codec.annotations import Kind, OlderKinds, analyze_type
 from ..codec.result_encoder import ResultEncoder
 from ..codec.values import Codec
 from ..context import RUNNING
@@ -137,15 +137,17 @@ class Signature:
 
     # ---- versions ----------------------------------------------------------------------------------------------------
 
-    def at(self, version: int) -> Signature:
+    def at(self, version: int, older: OlderKinds | None = None) -> Signature:
         """Returns the signature in a class version, without the arguments and record fields that were added later."""
         declared = self.declared
         if version >= max(self.marks, default=0):
             return declared
+
+        older = older or OlderKinds()
         hidden = [one for one in self.additions if one.version > version]
         absent = {one.name for one in hidden if not one.default.path}
-        kinds = {name: kind_at(kind, version) for name, kind in declared.kinds.items() if name not in absent}
-        result, answer = kind_at(declared.result_kind, version), declared._answer
+        kinds = {name: older.at(kind, version) for name, kind in declared.kinds.items() if name not in absent}
+        result, answer = older.at(declared.result_kind, version), declared._answer
         return dataclasses.replace(
             declared,
             parameters=MappingProxyType({name: declared.parameters[name] for name in kinds}),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import typing
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -12,16 +12,21 @@ import msgspec
 
 from ...._util.module_origins import is_application
 from ...codec.added_values import types_within
+from ...codec.annotations import Kind
 from ...definition.interface import Interface
 from ...definition.replicated import layout_of
 
 PACKAGE: Final = __name__.partition(".")[0]
+
+_T = typing.TypeVar("_T")
 
 
 class Application:
     """The application's classes that make up one state."""
 
     def __init__(self, versions: list[Interface]) -> None:
+        self._facts: dict[tuple[object, int], tuple[object, Any]] = {}
+        self._owned: dict[str | None, bool] = {}
         self.interface = interface = versions[-1]
         self.root = interface.cls
         self.oldest = versions[0].version
@@ -43,6 +48,13 @@ class Application:
         #: The oldest version that has each of those classes.
         self.since = {cls: one.version for one in reversed(versions) for cls in self._classes_in(one)}
 
+    def once(self, compute: Callable[[Any], _T], subject: object) -> _T:
+        """Returns `compute(subject)`, which is the same for each command and version that reaches the subject."""
+        key = compute, id(subject)
+        if key not in self._facts:
+            self._facts[key] = subject, compute(subject)  # the reference keeps its id unique
+        return typing.cast(_T, self._facts[key][1])
+
     def _classes_in(self, interface: Interface) -> Iterator[type[Any]]:
         yield from (part.cls for part in interface.parts.values())
         kinds = [field.kind for field in interface.fields.values()]
@@ -50,9 +62,9 @@ class Application:
             kinds += signature.kinds.values()
         for kind in kinds:
             if any(self.owns(cls.__module__) for _, cls in kind.classes):
-                for inner, _, since in types_within(msgspec.inspect.type_info(kind.annotation)):
-                    if hasattr(inner, "cls") and since <= interface.version:
-                        yield typing.get_origin(inner.cls) or inner.cls
+                for cls, since in self.once(_classes_within, kind):
+                    if since <= interface.version:
+                        yield cls
 
     def _collect(self, annotation: Any) -> None:
         cls = typing.get_origin(annotation) or annotation
@@ -66,11 +78,22 @@ class Application:
 
     def owns(self, module: str | None) -> bool:
         """Returns whether a module belongs to the application."""
-        file = getattr(sys.modules.get(module or ""), "__file__", None)
-        return is_application(module or "", file, self._packages)
+        if module not in self._owned:
+            file = getattr(sys.modules.get(module or ""), "__file__", None)
+            self._owned[module] = is_application(module or "", file, self._packages)
+        return self._owned[module]
 
     def classes_by_name(self, version: int) -> list[type[Any]]:
         classes = [
             cls for cls, since in self.since.items() if since <= version and cls.__module__.partition(".")[0] != PACKAGE
         ]
         return sorted(classes, key=lambda cls: cls.__name__)
+
+
+def _classes_within(kind: Kind) -> list[tuple[type[Any], int]]:
+    """Returns each class with the version that added it there."""
+    info = kind.info
+    with suppress(Exception):  # the names in string annotations may be gone by now
+        info = msgspec.inspect.type_info(kind.annotation)
+    within = types_within(info)
+    return [(typing.get_origin(inner.cls) or inner.cls, since) for inner, _, since in within if hasattr(inner, "cls")]

@@ -30,7 +30,7 @@ from ...definition.interface import ALARM_HANDLER
 from ...definition.layout import Layout
 from ...definition.methods import Method
 from ...definition.replicated import layout_of
-from ...versions.sources import source_of, syntax_of
+from ...versions.sources import Source, source_of, syntax_of
 from .application import PACKAGE, Application
 from .code_hashes import (
     BYTECODE_PREFIX,
@@ -146,12 +146,9 @@ class Walk:
 
     def _special_methods(self, cls: Any) -> list[str]:
         texts = []
-        for name in sorted(name for name in dir(cls) if name.startswith("__") and name not in _IGNORED_METHODS):
-            method = inspect.getattr_static(cls, name, None)
-            # Generated methods have another name, or no file.
-            code = method.__code__ if isinstance(method, types.FunctionType) else None
-            if code and code.co_name == name and not (dataclasses.is_dataclass(cls) and code.co_filename[:1] == "<"):
-                texts += [f"{name}={number}"] if (number := self.refer(method, cls)) else []
+        for name, method in self._application.once(_written_special_methods, cls):
+            if number := self.refer(method, cls):
+                texts.append(f"{name}={number}")
         return texts
 
     def _possible_owners(self, name: str) -> list[type[Any]]:
@@ -202,15 +199,11 @@ class Walk:
     # ---- source ------------------------------------------------------------------------------------------------------
 
     def _source_of(self, function: types.FunctionType, owner: type[Any] | None) -> str:
-        tree = syntax_of(function)
+        tree = self._application.once(syntax_of, function)
         if not tree:
             self._has_source = False
             return ""
-        arguments = [one.arg for one in ast.walk(tree.args) if isinstance(one, ast.arg)]
-        bound = (one.id for one in ast.walk(tree) if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store))
-        shared = {name for one in ast.walk(tree) if isinstance(one, (ast.Global, ast.Nonlocal)) for name in one.names}
-        local = {name: f"${number}" for number, name in enumerate(dict.fromkeys(bound)) if name not in shared}
-        scope = _Scope(function.__globals__, function, owner, local | {name: name for name in arguments})
+        scope = _Scope(function.__globals__, function, owner, self._application.once(_local_names, tree))
         parameters = self._tree(tree.args, scope) if self._uses_parameters(function) else ""
         return parameters + self._tree(tree.body, scope)
 
@@ -273,7 +266,7 @@ class Walk:
         return self.refer(names.get(name), None) or self._definition(names, name)
 
     def _definition(self, names: dict[str, Any], name: str) -> str:
-        source = source_of(names.get("__file__") or "", names)
+        source = self._application.once(_source_of_module, names)
         if source is None or (id(names), name) in self._constants:
             return name
         self._constants.add((id(names), name))
@@ -463,18 +456,47 @@ class VersionWalk(Walk):
         # Only a new cluster runs `__init__` of the class itself.
         texts = [] if cls is self._application.root else self._special_methods(cls)
         defaults = self._state_defaults(layout_of(cls)) if _layouts(cls) else {}
-        marked = marked_fields(cls)
-        for name, default, factory in _record_fields(cls):
+        marked = self._application.once(marked_fields, cls)
+        for name, default, factory in self._application.once(_record_fields, cls):
             if name not in marked or self._has(marked[name][1]):
-                made = factory.__name__ if is_constant_factory(factory) else self.refer(factory, None)
-                if isinstance(factory, functools.partial):
-                    made = f"{made}{any_constant((factory.args, factory.keywords))}"
-                defaults[name] = made or any_constant(default)
+                defaults[name] = self._factory(factory) or self._application.once(any_constant, default)
         return " ".join(texts + [f"{name}={text}" for name, text in defaults.items()])
+
+    def _factory(self, factory: Any) -> str | None:
+        if factory is None or factory is dataclasses.MISSING:
+            return None
+        made = factory.__name__ if is_constant_factory(factory) else self.refer(factory, None)
+        if isinstance(factory, functools.partial):
+            return f"{made}{any_constant((factory.args, factory.keywords))}"
+        return made
 
     def _state_defaults(self, layout: Layout) -> dict[str, str | None]:
         values = layout.initial | {name: one.default() for name, one in layout.marked.items() if self._has(one.version)}
         return {name: any_constant(values[name]) for name in sorted(values) if name in layout.fields}
+
+
+def _source_of_module(names: dict[str, Any]) -> Source | None:
+    return source_of(names.get("__file__") or "", names)
+
+
+def _local_names(tree: ast.FunctionDef | ast.Lambda) -> dict[str, str]:
+    """Numbers a function's variables. Its arguments keep their names."""
+    arguments = [one.arg for one in ast.walk(tree.args) if isinstance(one, ast.arg)]
+    bound = (one.id for one in ast.walk(tree) if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store))
+    shared = {name for one in ast.walk(tree) if isinstance(one, (ast.Global, ast.Nonlocal)) for name in one.names}
+    local = {name: f"${number}" for number, name in enumerate(dict.fromkeys(bound)) if name not in shared}
+    return local | {name: name for name in arguments}
+
+
+def _written_special_methods(cls: Any) -> list[tuple[str, Any]]:
+    methods = []
+    for name in sorted(name for name in dir(cls) if name.startswith("__") and name not in _IGNORED_METHODS):
+        method = inspect.getattr_static(cls, name, None)
+        # Generated methods have another name, or no file.
+        code = method.__code__ if isinstance(method, types.FunctionType) else None
+        if code and code.co_name == name and not (dataclasses.is_dataclass(cls) and code.co_filename[:1] == "<"):
+            methods.append((name, method))
+    return methods
 
 
 def _layouts(cls: Any) -> list[Layout]:

@@ -121,10 +121,11 @@ class _Hasher:
 
     def _by_version(self, cls: type[Any], roots: list[Any], signature: Signature) -> tuple[tuple[int, str], ...]:
         hashes = []
+        decoded = _decoded_records(signature)
         version = self._interface.version
         while version >= self._oldest:
             walk = VersionWalk(self._application, cls, version, signature.function)
-            text = walk.hash(roots, _decoded_records(signature))
+            text = walk.hash(roots, decoded)
             hashes.append((walk.valid_from if walk.valid_from > self._oldest else 0, text))
             version = walk.valid_from - 1
         return tuple(hashes)
