@@ -1,7 +1,7 @@
 """Decides whether a node that has started may apply new entries (S29, changed code). It does no I/O.
 
 `policy.py` tells which members' releases conflict with this node's. This decides who gives way. It
-uses only what the handshakes carry, so a node never waits for another one's decision to go ahead.
+uses only what the handshakes carry, so nodes that agree never wait for each other's decision.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class ClusterView:
         return self._after_ordinary_start()
 
     def _after_ordinary_start(self) -> Decision:
-        if self._is_majority(self._agreeing):
+        if self._is_majority(self._confirming):
             return Decision(Outcome.PASS)
         if self._is_majority(self.conflicts - self._started(Start.EMPTY_AGAIN)):
             return self._because_of_conflict(Outcome.REFUSE)
@@ -79,7 +79,7 @@ class ClusterView:
         # Nodes that were refused may have stored enough of the log to win an election.
         leads_again = self.leader == self.node_id and self.starts[self.node_id] is Start.EMPTY_AGAIN
         opposed = {one for one in self.conflicts if leads_again or one in (self.leader, self.refused_by)}
-        confirming = self._agreeing - empty
+        confirming = self._confirming - empty
         if confirming and self._is_majority(confirming | {self.node_id}):
             return Decision(Outcome.PASS)
         if opposed:
@@ -93,6 +93,13 @@ class ClusterView:
     @property
     def _agreeing(self) -> set[int]:
         return self.starts.keys() - self.conflicts
+
+    @property
+    def _confirming(self) -> set[int]:
+        """Members that have switched may still be waiting for one that rightly applies the other release."""
+        if self.conflicts and self.conflicts <= self._started(Start.UNCHECKED):
+            return self._agreeing
+        return self._agreeing - self._started(Start.SWITCHED)
 
     def _started(self, start: Start) -> set[int]:
         return {member for member, its in self.starts.items() if its is start}

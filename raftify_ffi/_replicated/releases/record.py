@@ -42,8 +42,6 @@ class _Deployments(msgspec.Struct):
     #: The last release that could read the state, and the one before it.
     last: Release | None = None
     previous: Release | None = None
-    #: The ids of the releases, in the order in which they first ran here.
-    order: list[str] = []
     #: The newest version that the state has had, or 0 if it is unknown.
     version: int = 0
     has_failed_activation: bool = False
@@ -74,8 +72,8 @@ class Contents(msgspec.Struct):
     refused_by: dict[str, int] = {}
     #: Until a node with entries passes that comparison: its last index from before. It applies no later entry.
     own_until: int | None = None
-    #: Until then, also the id of the release that it has left with downtime.
-    switched_from: str = ""
+    #: Whether it has changed its release with downtime since it last passed.
+    has_switched: bool = False
     deployments: _Deployments = msgspec.field(default_factory=_Deployments)
 
     @property
@@ -109,9 +107,9 @@ def record_recovered_code(directory: str, sources: Iterable[str]) -> None:
         records.append(read_record(file.parent))
 
     # A node that its cluster has refused stores entries that another release has applied.
-    for contents in sorted(records, key=lambda one: bool(one.switched_from)):
+    for contents in sorted(records, key=lambda one: one.has_switched):
         if contents.runs:
-            recovered = replace(contents, is_restored=True, own_until=None, switched_from="")
+            recovered = replace(contents, is_restored=True, own_until=None, has_switched=False)
             _write(Path(directory, FILE_NAME), msgspec.json.encode(recovered))
             return
 
@@ -143,13 +141,9 @@ class Record:
         self.previous = deployments.previous
         if self.last is not None and self.last.id != release.id:
             self.previous = self.last
-        self._order = self._order_with_release()
-        #: Whether this release first ran here before `previous` did.
-        self.is_rollback = (
-            self.previous is not None and release.id in self._order[: self._order.index(self.previous.id)]
-        )
 
-        self._note_switch()
+        if self.last is not None and self.policy.pair(self.last).needs_downtime:
+            contents.has_switched = True
         self.start = self._kind_of_start()
 
     def _update_policy(self) -> None:
@@ -157,35 +151,14 @@ class Record:
         self.policy.accepted = {*deployments.accepted, *deployments.accepted_sources}
         self.policy.compatible = {*deployments.compatible, *deployments.compatible_sources}
 
-    def _order_with_release(self) -> list[str]:
-        release, previous = self._release, self.previous
-        order = self._deployments.order[-_MAX_REMEMBERED:]
-        if previous is not None and previous.id not in order:
-            order.append(previous.id)
-        if release.id in order:
-            return order
-
-        if previous is not None and previous.code.id != release.code.id and self.has_run_fingerprint:
-            order.insert(order.index(previous.id), release.id)
-        else:
-            order.append(release.id)
-        return order
-
-    def _note_switch(self) -> None:
-        contents = self._contents
-        if contents.switched_from == self._release.id:
-            contents.switched_from = ""
-        elif self.last is not None and self.policy.pair(self.last).needs_downtime:
-            contents.switched_from = contents.switched_from or self.last.id
-
     def _kind_of_start(self) -> Start:
         if not self.policy.refuses:
-            return Start.ORDINARY
+            return Start.UNCHECKED
         if self._contents.awaits_comparison:
             return Start.EMPTY_AGAIN
         if self.last is None:
             return Start.EMPTY
-        return Start.SWITCHED if self._contents.switched_from else Start.ORDINARY
+        return Start.SWITCHED if self._contents.has_switched else Start.ORDINARY
 
     def save(self) -> None:
         """Raises `OSError`."""
@@ -297,7 +270,7 @@ class Record:
         contents.awaits_comparison = False
         contents.refused_by = {}
         contents.own_until = None
-        contents.switched_from = ""
+        contents.has_switched = False
 
     # ---- releases and versions ---------------------------------------------------------------------------------------
 
@@ -334,7 +307,6 @@ class Record:
         deployments = self._deployments
         if self.last is not None and self.last.id != self._release.id:
             self._record_step(self.policy.pair(self.last))
-        deployments.order = self._order
 
         if version > deployments.version:
             deployments.version = version

@@ -54,11 +54,13 @@ def release_of(interfaces: dict[int, Interface], code: Fingerprint, source: Sour
 
 
 class Start(enum.Enum):
-    """How a node with `changed_code="refuse"` has started."""
+    """How a node has started."""
 
-    #: With a release that may run beside its previous one. Also any node that does not say.
+    #: Without `changed_code="refuse"`, or with raftify_ffi up to 0.6.0. It never gives way.
+    UNCHECKED = "unchecked"
+    #: With a release that may run beside its previous one.
     ORDINARY = "ordinary"
-    #: With a release that may follow its previous one only with downtime.
+    #: After a change of its release that needs downtime, which the cluster has not confirmed yet.
     SWITCHED = "switched"
     #: With a directory that has no entries and no record.
     EMPTY = "empty"
@@ -72,7 +74,7 @@ class Start(enum.Enum):
 
 class _Details(msgspec.Struct, frozen=True, omit_defaults=True):
     id: str = ""
-    start: Start = Start.ORDINARY
+    start: Start = Start.UNCHECKED
     source: SourceDigests = SourceDigests()
 
 
@@ -86,7 +88,7 @@ class Announcement(msgspec.Struct):
     """What a member tells the others in the handshake."""
 
     release: Release
-    start: Start = Start.ORDINARY
+    start: Start = Start.UNCHECKED
 
     def encode(self, accept_code: str) -> str:
         code = replace(self.release.code, accepted=accept_code)

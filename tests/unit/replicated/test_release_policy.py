@@ -1,0 +1,227 @@
+"""The policy for changed code, the record of a node's releases, and their announcement."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import msgspec
+import pytest
+
+from raftify_ffi import WrongDirectory
+from raftify_ffi._replicated.codec import annotations as type_analysis
+from raftify_ffi._replicated.definition.replicated import versions_of
+from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.releases.comparison import Comparison
+from raftify_ffi._replicated.releases.hashing import code_walk
+from raftify_ffi._replicated.releases.hashing.code_hashes import Body, Fingerprint
+from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
+from raftify_ffi._replicated.releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict
+from raftify_ffi._replicated.releases.record import Record, read_record
+from raftify_ffi._replicated.releases.refusals import check_directory, conflict_with_member
+from raftify_ffi._replicated.releases.release import MAX_ANNOUNCED_BYTES, Announcement, Release, Start, release_of
+from raftify_ffi._replicated.releases.source_reader import source_digests_of
+from support.replicated.release_pairs import programs
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
+
+PROGRAM = """
+import functools, os
+FEES = {100: 2}
+@dataclass(frozen=True)
+class Settings:
+    fee: int = 2
+    level: str = os.getenv("TILL_LEVEL", "info")
+settings = Settings()
+def checked(function):
+    names = dict(function.__globals__, **{f"wrapped_{__name__}": function, __name__: True})
+    exec(f"def wrapper(self, cents): return {__name__} and wrapped_{__name__}(self, cents)", names)
+    return functools.wraps(function)(names["wrapper"])
+class Plan(Enum):
+    FREE = {"seats": 1}
+    def is_free(self): return self is type(self).FREE
+class Meter(Replicated):
+    value: int = 0
+    #query
+class Till(Replicated):
+    total: int = 0
+    meter: Meter
+    #more
+    @command
+    #decorator
+    def sell(self, cents: int) -> None:
+        self.total += cents + settings.fee + FEES.get(cents, 0)
+"""
+FEE = {"100: 2": "100: 3"}
+MORE_CENTS = {"+= cents": "+= 2 * cents"}
+WRAPPED = {"#decorator": "@checked"}
+QUERY = {"#query": "@query\n    def get(self) -> int: return self.value"}
+UNINSPECTABLE = {"#more": "@command\n    def charge(self, plan: str) -> None: self.total -= 5 * Plan[plan].is_free()"}
+LETTERS = {Action.ALLOW: ".", Action.NOTICE: "n", Action.REPORT: "E", Action.REFUSE: "X"}
+
+
+def release(module: Any) -> Release:
+    versions = versions_of(module.Till)
+    return release_of(versions, fingerprint_of(versions), source_digests_of(versions))
+
+
+def pair_of(new: Release, old: Release, accept_code: str = "") -> Pair:
+    return Policy(new, refuses=True, accept_code=accept_code).pair(old)
+
+
+def announced(one: Release, accept_code: str = "") -> Release:
+    return Announcement.decode(Announcement(one).encode(accept_code)).release
+
+
+def started(directory: Path, one: Release, held_index: int = 1, accept_code: str = "", passes: bool = True) -> Record:
+    record = Record(directory, read_record(directory), one, refuses=True, accept_code=accept_code)
+    check_directory(record, 1, "", 0)
+    record.begin_run(held_index, 0)
+    record.record_state(1)
+    if passes:
+        record.pass_comparison()
+    record.save()
+    return record
+
+
+def outcome(policy: Policy, old: Release, active: int) -> str:
+    """Returns a letter for a start and a join (only with "refuse"), a replay, a member and an activation."""
+    pair = policy.pair(old)
+    text = ""
+    if policy.refuses:
+        text += "X" if Comparison(pair, active).problems() else "."
+        text += "X" if conflict_with_member(pair, 2, Start.EMPTY, active, active) else "."
+    for actions in (pair.replayed_commands(active), pair.beside_member(active, activates_itself=False)):
+        text += LETTERS[max(actions.values(), default=Action.ALLOW)]
+    return text + ("X" if pair.obstacles_to(active + 1) else ".")
+
+
+def test_generated_pairs_have_the_hashes_and_verdicts_of_0_6_0(load: Load) -> None:
+    recorded = json.loads((Path(__file__).parents[2] / "data" / "verdicts.json").read_text())
+    releases = [release(load(text)) for text in programs()]
+    for new, (*hashes, row) in zip(releases, recorded["releases"], strict=True):
+        assert [new.code.id, new.code.bodies(1)["Till.sell"].source, pair_of(new, releases[0]).hash] == hashes
+
+        for old, number in zip(releases, row, strict=True):
+            policies = [Policy(new, True), Policy(new, False), Policy(new, True, pair_of(new, old).hash)]
+            versions = sorted(new.schemas.keys() & old.schemas.keys())
+            found = [" ".join(outcome(policy, old, active) for policy in policies) for active in versions]
+            assert " | ".join(found) == recorded["outcomes"][number], (releases.index(new), releases.index(old))
+
+
+@pytest.mark.parametrize("cause", ["environment", "wrapper", "query"])
+def test_hashes_that_differ_without_an_edit_refuse_nothing(
+    load: Load, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    base = WRAPPED if cause == "wrapper" else {}
+    old = release(load(PROGRAM, base))
+    if cause == "environment":
+        monkeypatch.setenv("TILL_LEVEL", "debug")
+    new = release(load(PROGRAM, base, QUERY if cause == "query" else {}))
+
+    assert outcome(Policy(new, True), Release(old.code), 1) == "XXXE."
+    for mine, other in ((new, old), (old, new)):
+        assert outcome(Policy(mine, True), announced(other), 1) == "....."
+
+
+def test_an_edit_that_no_command_reaches_refuses_nothing(load: Load) -> None:
+    old = release(load(PROGRAM))
+    new = release(load(PROGRAM + "PORT = 80"))
+    assert outcome(Policy(new, True), old, 1) == "....."
+    assert pair_of(new, old).likeness is Likeness.DIFFERENT
+    assert pair_of(new, Release(old.code)).likeness is Likeness.UNKNOWN
+
+
+def test_a_refusal_names_the_edited_constant(load: Load, tmp_path: Path) -> None:
+    old = release(load(PROGRAM))
+    new = release(load(PROGRAM, FEE))
+    started(tmp_path, old)
+    with pytest.raises(WrongDirectory, match=r"\.FEES` was edited"):
+        started(tmp_path, new)
+    for start in Start:
+        assert ".FEES` was edited" in str(conflict_with_member(pair_of(new, announced(old)), 2, start, 1, 1))
+
+
+def test_an_edit_under_a_generated_wrapper_can_be_accepted(load: Load, tmp_path: Path) -> None:
+    def imported(*edits: dict[str, str]) -> Release:
+        return release(load(PROGRAM, WRAPPED, *edits))
+
+    started(tmp_path, imported())
+    code = pair_of(imported(MORE_CENTS), imported()).hash
+    pasted = {"#more": f"def config(self): return {code!r}"}
+    started(tmp_path, imported(MORE_CENTS, pasted), accept_code=code)
+    assert pair_of(imported(), announced(imported(MORE_CENTS, pasted), code)).is_accepted
+
+    with pytest.raises(WrongDirectory):
+        started(tmp_path, imported(FEE), accept_code=code)
+    started(tmp_path, imported())
+    with pytest.raises(WrongDirectory):
+        started(tmp_path, imported(FEE))
+
+
+def test_an_uninspectable_command_hides_no_edit(load: Load) -> None:
+    module = load(PROGRAM, UNINSPECTABLE)
+    failures: dict[str, Exception] = {}
+    fingerprint_of(versions_of(module.Till), failures)
+    assert list(failures) == ["Till.charge"]
+
+    for edit, charge, sell in (
+        (FEE, Verdict.UNKNOWN, Verdict.UNMARKED),
+        ({"5 *": "6 *"}, Verdict.UNMARKED, Verdict.SAME),
+    ):
+        verdicts = pair_of(release(load(PROGRAM, UNINSPECTABLE, edit)), release(module)).commands(1, may_be_older=False)
+        assert (verdicts["Till.charge"], verdicts["Till.sell"]) == (charge, sell)
+
+
+def test_only_its_own_hash_excuses_a_differing_replay(load: Load) -> None:
+    old = release(load(PROGRAM))
+    new = release(load(PROGRAM, FEE))
+    pair = pair_of(new, old)
+    assert pair_of(new, old, pair.hash).decide(Occasion.DIFFERING_REPLAY) is Action.REFUSE
+    assert pair_of(new, old, pair.state_hash).decide(Occasion.DIFFERING_REPLAY) is Action.NOTICE
+
+
+@pytest.mark.parametrize("count", [1, *range(262, 272), 1000])
+def test_an_announcement_fits_and_older_releases_read_it(load: Load, count: int) -> None:
+    source = release(load(PROGRAM + "".join(f"LIMIT_{number} = 1\n" for number in range(count)))).source
+    bodies = {f"Till.c_{number:03}": Body("a" * 12, "b" * 12) for number in range(count)}
+    one = Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12), {}, source)
+
+    text = Announcement(one, Start.EMPTY_AGAIN).encode("downtime-" + "d" * 12)
+    assert len(text.encode()) <= MAX_ANNOUNCED_BYTES
+    assert msgspec.json.decode(text, type=Fingerprint).id == one.code.id
+    assert (announced(one).id, announced(one).source.id) == (one.id, source.id)
+
+
+def test_entries_that_a_refused_node_has_stored_never_count_as_its_own(load: Load, tmp_path: Path) -> None:
+    old = release(load(PROGRAM))
+    new = release(load(PROGRAM, FEE))
+    started(tmp_path, old)
+    started(tmp_path, new, 10, f"downtime-{pair_of(new, old).hash}")
+
+    for held_index in (20, 30):
+        record = started(tmp_path, old, held_index, passes=False)
+        assert record.start is Start.SWITCHED
+        assert record.is_own_entry(20) and not record.is_own_entry(21)
+
+    record = started(tmp_path, new, 40)
+    assert record.release_that_applied(21) is None
+    assert started(tmp_path, new, 40).start is Start.ORDINARY
+
+
+def test_a_record_with_many_versions_is_analyzed_once_for_all_commands(load: Load) -> None:
+    def analyses(commands: int) -> tuple[int, int]:
+        text = "@dataclass\nclass Row:\n"
+        text += "".join(f"    field_{number}: Annotated[int, Since({number})] = 0\n" for number in range(2, 6))
+        text += "class Till(Replicated, version=5):\n    total: int = 0\n"
+        text += "".join(f"    @command\n    def row_{n}(self) -> Row: return Row()\n" for n in range(commands))
+        with (
+            mock.patch.object(type_analysis, "analyze_type", wraps=type_analysis.analyze_type) as of_types,
+            mock.patch.object(code_walk, "marked_fields", wraps=code_walk.marked_fields) as of_fields,
+        ):
+            fingerprint_of(Machine(load(text).Till()).declared)
+        return of_types.call_count, of_fields.call_count
+
+    assert analyses(6) == analyses(1) > (0, 0)
