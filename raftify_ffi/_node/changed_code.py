@@ -22,7 +22,7 @@ from .._replicated.api.nodes import (
     Announcement,
     ClusterView,
     Machine,
-    MemberChanges,
+    MemberDifferences,
     Outcome,
     Record,
     Release,
@@ -316,7 +316,7 @@ class CodeWatch:
             self.set_report("replayed commands", self._replayed.text(action), is_error=is_error)
             self.set_report("members", members_text(changes, action), is_error=is_error)
 
-    def _changes_of(self, other: Release) -> MemberChanges:
+    def _changes_of(self, other: Release) -> MemberDifferences:
         # Only the announcement has a hash for the commands that do not fit into it.
         announced = Announcement.decode(self._announced)
         assert announced is not None
@@ -327,7 +327,7 @@ class CodeWatch:
         for policy in (as_announced, self.policy):
             pair = policy.pair(other)
             actions |= pair.beside_member(machine.interface.version, activates_itself=machine.activates_versions)
-        return MemberChanges(pair, actions)
+        return MemberDifferences(pair, actions)
 
     def set_report(self, key: str, text: str, *, is_error: bool) -> None:
         """Sets one part of the status's error or notice, and logs it once. An empty text removes it."""

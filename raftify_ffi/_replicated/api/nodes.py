@@ -12,7 +12,7 @@ from ..releases.record import Record, read_record, record_archived_code, record_
 from ..releases.refusals import check_directory, check_row_defaults, conflict_with_member
 from ..releases.release import Announcement, Release, Start, release_of
 from ..releases.replay_reports import difference_text, unchecked_text
-from ..releases.reports import MemberChanges, ReplayedChanges, members_text, uninspectable_text, waiting_text
+from ..releases.reports import MemberDifferences, ReplayedChanges, members_text, uninspectable_text, waiting_text
 from ..releases.source_reader import source_digests_of
 from ..releases.source_syntax import digest_module
 from ..releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
@@ -32,7 +32,7 @@ __all__ = [
     "HashedSlice",
     "Likeness",
     "Machine",
-    "MemberChanges",
+    "MemberDifferences",
     "Occasion",
     "Outcome",
     "Pair",

@@ -100,14 +100,14 @@ class ReplayedChanges:
         )
 
 
-class MemberChanges(NamedTuple):
+class MemberDifferences(NamedTuple):
     """What differs from one member's code."""
 
     pair: Pair
     actions: dict[str, Action]
 
 
-def members_text(members: dict[int, MemberChanges], action: Action) -> str:
+def members_text(members: dict[int, MemberDifferences], action: Action) -> str:
     nodes = [member for member, changes in members.items() if action in changes.actions.values()]
     if not nodes:
         return ""
