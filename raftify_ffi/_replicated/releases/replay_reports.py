@@ -9,7 +9,7 @@ from .policy import Action, Pair
 
 def difference_text(difference: ReplayDifference, pair: Pair, action: Action) -> str:
     found = (
-        f"this release replays the log to another state than the release that applied it: `{escape(difference.label)}` "
+        f"this release replays the log to another state than the previous release: `{escape(difference.label)}` "
         f"differs at index {difference.recorded.index}"
     )
     if action is Action.NOTICE:
@@ -21,7 +21,7 @@ def difference_text(difference: ReplayDifference, pair: Pair, action: Action) ->
         effect = "The state differs from what was acknowledged, and the next snapshot makes that permanent"
 
     return (
-        f"{found}. {effect}. {pair.edits_text()}. Start the previous release, which restores the state, and stop it "
+        f"{found}. {effect}. {pair.edits_text()}. To replay the log correctly, start the release that applied it, and stop it "
         "gracefully before you deploy. A changed command must keep its old behaviour until a new version is active. To "
         f'keep the new state instead, or if the commands were never deterministic, set accept_code="{pair.state_hash}"'
     )

@@ -78,8 +78,7 @@ async def test_a_replay_after_a_crash_is_reported_until_the_previous_code_has_ru
     for _ in range(2):
         async with Raft.build(1, addr, WithFee(), config) as raft:
             assert await raft.call(Bank.left) == 89
-            await until(lambda: raft.status.error)
-            assert "the code of Bank.withdraw has changed" in str(raft.status.error)
+            await until(lambda: "the code of Bank.withdraw has changed" in str(raft.status.error))
     assert [record.levelname for record in caplog.records if "has changed" in record.getMessage()] == ["ERROR"] * 2
     for cls in (Bank, WithFee):
         async with Raft.build(1, addr, cls(), config) as raft:
