@@ -71,6 +71,8 @@ _UNCLAIMED_EXCEPTION_S: Final = 1.0
 _SMALL_RESULT_BYTES: Final = 1024
 _MAX_BATCH_RESULT_BYTES: Final = 1 << 20
 _pack_outcome: Final = OUTCOME.pack
+#: These neither wait for running queries nor abandon them.
+_READ_ONLY_REQUESTS: Final = (SnapshotRequest, DigestRequest)
 
 
 class MachineStopped(Exception):
@@ -173,7 +175,7 @@ class Applier:
             self._settings.start()
             while not self._stopping:
                 if self._requests:
-                    if self.scheduler.reading and not isinstance(self._requests[0], SnapshotRequest):
+                    if self.scheduler.reading and not isinstance(self._requests[0], _READ_ONLY_REQUESTS):
                         await self.scheduler.unread()
                         if self._stopping:
                             break

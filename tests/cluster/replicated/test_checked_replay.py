@@ -6,6 +6,7 @@ import asyncio
 import re
 import shutil
 import tempfile
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -131,6 +132,20 @@ async def test_a_single_node_records_its_hashes_without_a_request(load: Load, ho
         index = raft.store.raft.index
         await until(lambda: (last := raft.status.verification.last) and last.started_index > index)
     await host.refusal(load(PROGRAM, HIDDEN))
+
+
+async def test_a_pass_neither_waits_for_a_slow_query_nor_abandons_it(load: Load, host: Host) -> None:
+    module = load(PROGRAM, {"return sum(bill": "started.set(); may_end.wait(); return sum(bill"})
+    module.started, module.may_end = threading.Event(), threading.Event()
+    async with host.until_crash(module) as raft:
+        await raft.call(module.Billing.bill, 100)
+        total = asyncio.ensure_future(raft.call(module.Billing.total))
+        try:
+            await until(module.started.is_set)
+            await raft.verify()
+        finally:
+            module.may_end.set()
+        assert await total == 119
 
 
 async def test_only_the_accept_code_of_the_replay_keeps_a_differing_state(load: Load, host: Host) -> None:

@@ -63,7 +63,7 @@ async def test_a_first_state_that_is_too_large_says_how_to_begin(tmp_path: Path)
 
 
 async def test_a_wrong_argument_is_refused_before_anything_is_proposed(tmp_path: Path) -> None:
-    async with one_node(tmp_path, Accounts()) as raft:
+    async with one_node(tmp_path, Accounts(), verify_interval=0) as raft:
         await raft.call(Accounts.deposit, "ann")
         before = raft.status.last_index
         calls: list[tuple[Any, tuple[Any, ...], dict[str, Any], str]] = [

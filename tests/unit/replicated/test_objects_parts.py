@@ -135,7 +135,7 @@ async def test_a_part_that_has_to_be_opened_is_not_made_by_a_call(tmp_path: Path
 
 
 async def test_a_path_that_leads_to_no_such_part_is_refused_before_anything_is_proposed(tmp_path: Path) -> None:
-    async with one_node(tmp_path, Shop()) as raft:
+    async with one_node(tmp_path, Shop(), verify_interval=0) as raft:
         await raft.call(Shop.open, "ann")
         before = raft.status.last_index
         for path, method, arguments, said in WRONG:
