@@ -7,7 +7,9 @@ worker. Python keeps no source, so the definition of a replicated class records 
 from __future__ import annotations
 
 import hashlib
+import os
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
@@ -24,10 +26,13 @@ class _Import(NamedTuple):
 
 
 _IMPORTS: Final[WeakKeyDictionary[ModuleType, _Import]] = WeakKeyDictionary()
+#: When each class was defined, in nanoseconds since 1970.
+_DEFINED_AT: Final[WeakKeyDictionary[type[Any], int]] = WeakKeyDictionary()
 
 
 def record_imported_files(cls: type[Any]) -> None:
     """Records the application's modules that were imported since the last call."""
+    _DEFINED_AT[cls] = time.time_ns()
     packages = packages_of(cls)
     for name, module in sys.modules.copy().items():
         names = globals_of(module)
@@ -36,12 +41,22 @@ def record_imported_files(cls: type[Any]) -> None:
             continue
 
         with suppress(Exception):  # a loader may raise anything, and the class must still be defined
-            if imported_checksum(module) is None:
+            if _imported_checksum(module) is None:
                 data = read_file(file, names.get("__loader__"))
                 _IMPORTS[module] = _Import(names.get("__spec__"), checksum_of(data))
 
 
-def imported_checksum(module: ModuleType) -> str | None:
+def may_be_replaced(module: ModuleType, file: str, checksum: str, cls: type[Any]) -> bool:
+    """Returns whether a module that `cls` uses may differ from its file, which now has this checksum."""
+    imported = _imported_checksum(module)
+    if imported is not None:
+        return imported != checksum
+
+    # It was imported at some time after the class was defined.
+    return os.path.isfile(file) and os.stat(file).st_ctime_ns > _DEFINED_AT.get(cls, 0)
+
+
+def _imported_checksum(module: ModuleType) -> str | None:
     found = _IMPORTS.get(module)
     if found is None or found.spec is not globals_of(module).get("__spec__"):
         return None

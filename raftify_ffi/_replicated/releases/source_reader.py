@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from ..._util.imported_files import checksum_of, globals_of, imported_checksum, packages_of, read_file
+from ..._util.imported_files import checksum_of, globals_of, may_be_replaced, packages_of, read_file
 from ..._util.module_origins import is_application
 from ..._util.package_files import IS_FROZEN
 from ..definition.interface import Interface
@@ -128,7 +128,7 @@ class _Reader:
 
         data = read_file(file, location.loader)
         checksum = checksum_of(data)
-        if location.module is not None and imported_checksum(location.module) not in (None, checksum):
+        if location.module is not None and may_be_replaced(location.module, file, checksum, self._classes[0]):
             raise _UnknownSource(f"{file} has changed since it was imported")
 
         if file not in _BY_FILE or _BY_FILE[file].checksum != checksum:

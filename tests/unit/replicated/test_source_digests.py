@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import importlib
 import py_compile
+import runpy
 import shutil
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -239,6 +241,37 @@ def test_a_file_that_was_replaced_after_its_import_is_unknown(old: SourceDigests
         assert_unknown(of_class(module.Billing, old), "rules.py has changed since it was imported")
         (tmp_path / "new/outlet/rules.py").unlink()
         assert_unknown(of_class(module.Billing, old), "FileNotFoundError")
+
+
+def test_a_replaced_file_is_unknown_also_if_it_was_imported_after_the_class(tmp_path: Path) -> None:
+    with imported(write(tmp_path)) as module:
+        file = Path(importlib.import_module("outlet.lazy.deep.rates").__file__)
+        imported_at = time.time_ns()
+        while file.stat().st_ctime_ns <= imported_at:  # the file system's clock is coarse
+            file.write_text("RATE = 0")
+        assert_unknown(of_class(module.Billing), "rates.py has changed")
+
+
+def test_a_script_has_the_same_digests_as_its_module(tmp_path: Path) -> None:
+    (tmp_path / "outlet.py").write_text(f"""
+from raftify_ffi import Replicated
+from {machine_of.__module__} import machine_of
+from {source_digests_of.__module__} import source_digests_of
+
+class Billing(Replicated):
+    total: int = 0
+
+if __name__ == "__main__":
+    import outlet
+    script, module = (source_digests_of(machine_of(cls()).declared) for cls in (Billing, outlet.Billing))
+    assert script.id and script == module, (script, module)
+""")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(tmp_path)
+        try:
+            runpy.run_path(str(tmp_path / "outlet.py"), run_name="__main__")
+        finally:
+            del sys.modules["outlet"]
 
 
 def test_a_class_that_its_module_does_not_define_is_unknown(tmp_path: Path) -> None:
