@@ -454,7 +454,9 @@ class CorruptData(StorageError):
 
 @_status(-18)
 class WrongDirectory(StorageError):
-    """The directory belongs to another node, cluster or application."""
+    """The directory belongs to another node, cluster or application, or the node refuses this release of the
+    application. The message then names the edits, and the ways out.
+    """
 
 
 @_status(-19)

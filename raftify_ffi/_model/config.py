@@ -144,10 +144,13 @@ class Config:
             learner in its place. Use the same value on every node.
         shutdown_snapshot_timeout: How long a graceful stop may take for the snapshot of a `Replicated` store. 0 skips
             the snapshot.
-        changed_code: With `"refuse"`, the node does not start if a command of its `Replicated` class has changed
-            without `changed=`. With `"report"`, it starts, and reports the changes that may alter its state.
-        accept_code: The hash from such an error or report. It allows one pair of releases, for a refactoring. With the prefix
-            `downtime-`, the commands may behave differently, so the new ones must not replay the log.
+        changed_code: What to do about a new release of a `Replicated` class. With `"refuse"`, the node does not
+            start if it finds an unmarked change of a command, or replays its log to another state. It is held
+            back if its state differs from a majority on the previous release. With `"report"`, it runs, and a
+            difference fails `health`.
+        accept_code: The hash from such an error or report. It allows an unmarked refactoring, whose behaviour is
+            still checked. With the prefix `downtime-`, the commands may behave differently, so the releases must
+            not apply the same entries. The error of a differing replay has its own hash, which keeps the new state.
         accept_older_copy: Lets the node take part even though its directory is an older copy. Use it for a single
             start, when there is no majority without such members.
 
