@@ -32,6 +32,9 @@ _DEFINED_AT: Final[WeakKeyDictionary[type[Any], int]] = WeakKeyDictionary()
 
 def record_imported_files(cls: type[Any]) -> None:
     """Records the application's modules that were imported since the last call."""
+    if "<locals>" in cls.__qualname__:  # its source counts as unknown anyway
+        return
+
     _DEFINED_AT[cls] = time.time_ns()
     packages = packages_of(cls)
     for name, module in sys.modules.copy().items():
