@@ -319,7 +319,7 @@ class Pair:
 
     def replayed_commands(self, version: int) -> dict[str, Action]:
         """Judges the commands that differ, for entries that the other release has applied."""
-        actions = {}
+        actions: dict[str, Action] = {}
         for name, verdict in self.commands(version, may_be_older=False).items():
             if self.action(Occasion.REPLAY, verdict) is not Action.ALLOW:
                 actions[name] = self.action(
@@ -334,7 +334,7 @@ class Pair:
         following = self.commands(active + 1, may_be_older=True) | self.activation(active + 1)
         current = self.commands(active, may_be_older=True)
 
-        actions = {}
+        actions: dict[str, Action] = {}
         for occasion, verdicts in ((Occasion.NEXT_VERSION, following), (Occasion.MEMBER, current)):
             for name, verdict in verdicts.items():
                 action = action_for(occasion, verdict, refuses=refuses)

@@ -113,8 +113,10 @@ def members_text(members: dict[int, MemberDifferences], action: Action) -> str:
         return ""
 
     names = {name for member in nodes for name, its in members[member].actions.items() if its is action}
-    noun = "node" if len(nodes) == 1 else "nodes"
-    text = f"the code of {listed_commands(sorted(names))} differs from that on {noun} {', '.join(map(str, nodes))}"
+    plural = "s" if len(nodes) > 1 else ""
+    text = (
+        f"the code of {listed_commands(sorted(names))} differs from that on node{plural} {', '.join(map(str, nodes))}"
+    )
     if action is Action.NOTICE:
         return f"{text}; this is expected during an upgrade, if the commands behave as before in the active version"
 

@@ -88,6 +88,6 @@ def test_a_majority_does_not_wait_for_a_leader_that_never_gives_way(start: Start
     assert ClusterView(2, 1, {1, 2, 3}, set(), starts, {1}).decide().outcome is Outcome.PASS
 
 
-def test_a_node_that_reaches_only_its_leader_goes_on() -> None:
+def test_a_node_that_reaches_only_its_leader_passes() -> None:
     starts = dict.fromkeys((1, 2), Start.ORDINARY)
     assert ClusterView(2, 1, {1, 2, 3, 4, 5}, set(), starts, set()).decide().outcome is Outcome.PASS

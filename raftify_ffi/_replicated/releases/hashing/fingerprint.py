@@ -40,6 +40,7 @@ _PYTHON: Final = sys.implementation.cache_tag or ""
 _UNKNOWN: Final = Body(UNKNOWN_HASH, UNKNOWN_HASH, by_version=((0, UNKNOWN_HASH),))
 
 _T = TypeVar("_T")
+_F = TypeVar("_F")
 
 
 def fingerprint_of(interfaces: dict[int, Interface], failures: dict[str, Exception] | None = None) -> Fingerprint:
@@ -66,7 +67,7 @@ class _Hasher:
     def bodies(self) -> dict[str, Body]:
         return dict([*self._commands(), *self._activations(), *self._defaults()])
 
-    def _inspect(self, name: str, compute: Callable[[], _T], fallback: _T) -> _T:
+    def _inspect(self, name: str, compute: Callable[[], _T], fallback: _F) -> _T | _F:
         try:
             return compute()
         except Exception as error:  # it looks at arbitrary objects
