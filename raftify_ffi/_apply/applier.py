@@ -57,6 +57,7 @@ from .error_log import ErrorLog
 from .faults import WRONG_DATA, is_node_fault
 from .global_settings import SettingsTracker
 from .host_faults import host_fault_remedy
+from .pause_notice import PauseNotice
 from .preparer import Preparer
 from .replies import OUTCOME, Replies, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
@@ -138,6 +139,8 @@ class Applier:
         self._preparer = Preparer(store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
         self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log)
+        #: Keeps a long activation from counting as a stuck command (S42, choice of leader).
+        self._upgrade_notice = PauseNotice(node)
         self._digester = Digester(store.digests, self.scheduler, self._replies, log)
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
@@ -381,7 +384,8 @@ class Applier:
             self.scheduler.busy = True
             self._settings.resume()
             try:
-                await self._store.upgrade(version, index, format)
+                with self._upgrade_notice.during_pause():
+                    await self._store.upgrade(version, index, format)
             except Exception as error:
                 if is_node_fault(error):
                     self._machine_failed(request, index, "upgrade", error)

@@ -1,4 +1,4 @@
-"""Tells clients to use another member while a snapshot or a restore blocks commands here (S30, snapshot pauses)."""
+"""Tells clients to use another member while a snapshot, restore or activation blocks commands here (S30)."""
 
 from __future__ import annotations
 

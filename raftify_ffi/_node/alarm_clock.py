@@ -71,6 +71,8 @@ async def _lead(
         machine.alarmed.clear()
         looks: list[float] = []
         for names in machine.timed[machine.interface.version] if machine.has_begun else ():
+            if machine.activation.is_running:
+                break  # its end sets `alarmed`
             now = time.monotonic() - begun
             when = _when(machine, names, term, now, noticed)
             if when is not None and when <= now:

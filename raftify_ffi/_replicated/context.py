@@ -129,9 +129,19 @@ class _Running(threading.local):
     reservation: Reservation | None = None
     #: The running command's drafts of the fields that the active version lacks (`machine/inactive_fields.py`).
     drafts: Any = None
+    #: In an activation, this gets each object and attribute that the application uses (`machine/field_access.py`).
+    on_access: Callable[[Any, str], None] | None = None
+    #: The version that is being activated, from `KEPT_ROWS_FORMAT` on.
+    keeps_rows_in: int | None = None
 
 
 RUNNING: Final = _Running()
+
+
+def attributes_of(owner: object) -> dict[str, Any]:
+    """Like `vars`, which an activation would count as a use of every field."""
+    attributes: dict[str, Any] = object.__getattribute__(owner, "__dict__")
+    return attributes
 
 
 def share(moment: Moment, state: object) -> None:

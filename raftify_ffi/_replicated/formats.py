@@ -54,6 +54,10 @@ CARRY_OVER_FORMAT: Final = 6
 #: A table accepts a row in which a command has set a field that is not active yet, and discards that value. Only classes
 #: whose rows contain dataclasses or Structs request this. They do so before they add a field, to have it by then.
 INACTIVE_ROW_FIELD_FORMAT: Final = 7
+#: An activation checks only the fields that it has used or converted. A class requests this while one is pending.
+TOUCHED_FIELDS_FORMAT: Final = 7
+#: An activation keeps the rows of a table whose new type has the same encoding.
+KEPT_ROWS_FORMAT: Final = 7
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

@@ -77,8 +77,8 @@ class _Pause:
         self._users = 0
 
 
-_collections_paused: Final = _Pause()
-os.register_at_fork(after_in_child=_collections_paused.after_fork)
+collections_paused: Final = _Pause()
+os.register_at_fork(after_in_child=collections_paused.after_fork)
 
 
 def without_collections(steps: Iterator[T]) -> Iterator[T]:
@@ -88,7 +88,7 @@ def without_collections(steps: Iterator[T]) -> Iterator[T]:
     and trigger full collections of the whole state.
     """
     while True:
-        with _collections_paused:
+        with collections_paused:
             try:
                 result = next(steps)
             except StopIteration:

@@ -124,14 +124,28 @@ def takes_ints(kind: seen.Type) -> bool:
 
 def construct(cls: type[Any], fields: dict[str, Any]) -> Any:
     """Creates a dataclass or a Struct as msgspec does: without `__init__`, but with `__post_init__`."""
+    return constructor(cls)(fields)
+
+
+def constructor(cls: type[Any]) -> Callable[[dict[str, Any]], Any]:
+    """Like `construct`, for many records of one class."""
     if issubclass(cls, msgspec.Struct):
-        return cls(**fields)
-    built = object.__new__(cls)
-    for field in dataclasses.fields(cls):
-        value = fields[field.name]
-        if value is msgspec.UNSET:  # it was not stored
-            value = field.default_factory() if callable(field.default_factory) else field.default
-        object.__setattr__(built, field.name, value)
-    if hasattr(built, "__post_init__"):
-        built.__post_init__()
-    return built
+        return lambda fields: cls(**fields)
+
+    declared = dataclasses.fields(cls)
+    # Where the two do the same, `setattr` is several times faster.
+    assign: Any = setattr if cls.__setattr__ is object.__setattr__ else object.__setattr__
+    unset = msgspec.UNSET
+
+    def create(fields: dict[str, Any]) -> Any:
+        built = object.__new__(cls)
+        for field in declared:
+            value = fields.get(field.name, unset)
+            if value is unset:  # it was not stored
+                value = field.default_factory() if callable(field.default_factory) else field.default
+            assign(built, field.name, value)
+        if hasattr(built, "__post_init__"):
+            built.__post_init__()
+        return built
+
+    return create

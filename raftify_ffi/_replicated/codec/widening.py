@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import operator
 import typing
 from collections.abc import Callable
@@ -14,9 +13,8 @@ from msgspec import inspect as seen
 from .additions import marked_fields
 from .annotations import bare, constraints, rebuilt
 from .defaults import is_constant_factory
-from .stored import construct
-
-Convert = Callable[[Any], Any]
+from .stepwise import Convert, Steps, Stepwise, convert_entries, converted, converted_items
+from .stored import constructor
 
 #: For each kind of limit: whether the new one allows at least as much as the old one. All others must be equal.
 _IS_LOOSER: Final = {
@@ -38,26 +36,35 @@ def widening(old: Any, new: Any) -> Convert | None:
     return unchanged if old == new else _widening(seen.type_info(old), seen.type_info(new))
 
 
-def _members(kind: seen.Type) -> list[Any]:
+def members_of(kind: seen.Type) -> list[Any]:
     kind = bare(kind)
     if isinstance(kind, seen.UnionType):
-        return [member for one in kind.types for member in _members(one)]
+        return [member for one in kind.types for member in members_of(one)]
     return [kind]
 
 
+def member_widening(old: Any, targets: list[Any]) -> tuple[Any, Convert] | None:
+    """Returns the member of a new union that takes the values of an old member, and their conversion."""
+    for target in sorted(targets, key=lambda target: type(target) is not type(old)):
+        if convert := _of_member(old, target):
+            return target, convert
+    return None
+
+
 def _widening(old: seen.Type, new: seen.Type) -> Convert | None:
-    targets = _members(new)
+    targets = members_of(new)
     by_class: dict[type, Convert] = {}
-    for member in _members(old):
-        closest_first = sorted(targets, key=lambda target: type(target) is not type(member))
-        convert = next(filter(None, (_of_member(member, target) for target in closest_first)), None)
-        if convert is None:
+    for member in members_of(old):
+        found = member_widening(member, targets)
+        if found is None:
             return None
-        by_class |= dict.fromkeys(_classes_of(member), convert)
+        by_class |= dict.fromkeys(_classes_of(member), found[1])
 
     conversions = set(by_class.values())
     if len(conversions) == 1:
         return conversions.pop()
+    if any(isinstance(one, Stepwise) for one in conversions):
+        return Stepwise(lambda value: converted(by_class.get(type(value), unchanged), value))
     return lambda value: by_class.get(type(value), unchanged)(value)
 
 
@@ -130,7 +137,11 @@ def _of_collection(old: Any, new: Any) -> Convert | None:
     if item is None or item is unchanged:
         return item
     (cls,) = _classes_of(new)
-    return lambda items: _of_same_length(items, cls(map(item, items)))
+
+    def steps(items: Any) -> Steps:
+        return _of_same_length(items, cls((yield from converted_items(item, items))))
+
+    return Stepwise(steps)
 
 
 def _of_dict(old: Any, new: Any) -> Convert | None:
@@ -140,7 +151,16 @@ def _of_dict(old: Any, new: Any) -> Convert | None:
         return None
     if key is unchanged and value is unchanged:
         return unchanged
-    return lambda items: _of_same_length(items, {key(name): value(item) for name, item in items.items()})
+    return to_dict(key, value)
+
+
+def to_dict(key: Convert, value: Convert) -> Convert:
+    """Returns the conversion of any mapping to a new dict."""
+
+    def steps(items: Any) -> Steps:
+        return _of_same_length(items, (yield from convert_entries(key, value, items, {})))
+
+    return Stepwise(steps)
 
 
 def _of_same_length(old: Any, new: Any) -> Any:
@@ -153,7 +173,14 @@ def _of_tuple(old: Any, new: Any) -> Convert | None:
     items = list(filter(None, map(_widening, old.item_types, new.item_types)))
     if not len(items) == len(old.item_types) == len(new.item_types):
         return None
-    return lambda values: tuple(convert(value) for convert, value in zip(items, values, strict=True))
+
+    def steps(values: Any) -> Steps:
+        results = []
+        for convert, value in zip(items, values, strict=True):
+            results.append((yield from converted(convert, value)))
+        return tuple(results)
+
+    return Stepwise(steps)
 
 
 def _of_record(old: Any, new: Any) -> Convert | None:
@@ -180,28 +207,60 @@ def _of_record(old: Any, new: Any) -> Convert | None:
         if needs_default and (field.required or not is_constant):
             return None
 
-    def convert_record(record: Any) -> Any:
-        if type(record) is cls and cls is not typing.get_origin(old.cls):
-            return record  # `upgrade` has converted it
-        values = record if is_from_dict else {source: getattr(record, source) for source, _ in kept.values()}
-        return _built(cls, {name: to(values[source]) for name, (source, to) in kept.items() if source in values})
-
-    return convert_record
+    return _record_conversion(old, cls, kept)
 
 
-def _built(cls: Any, fields: dict[str, Any]) -> Any:
-    """Creates a record as a restore does: what `__post_init__` assigns to these fields is undone."""
-    assign: Callable[[Any, str, Any], None]
-    if issubclass(cls, msgspec.Struct):
-        record = cls(**fields)
-        assign = msgspec.structs.force_setattr
-    elif issubclass(cls, (tuple, dict)):
-        return cls(**fields)
-    else:
-        record = construct(cls, {field.name: msgspec.UNSET for field in dataclasses.fields(cls)} | fields)
-        assign = object.__setattr__
+def _record_conversion(old: Any, cls: Any, kept: dict[str, tuple[str, Convert]]) -> Convert:
+    """`kept` has the old name and the conversion of each field that the new class keeps."""
+    build = _builder(cls)
+    is_from_dict = isinstance(old, seen.TypedDictType)
+    sources = [(name, source) for name, (source, _) in kept.items()]
+    changes = [(name, convert) for name, (_, convert) in kept.items() if convert is not unchanged]
+    # `upgrade` may have converted a record already.
+    finished_class = None if cls is typing.get_origin(old.cls) else cls
 
-    if hasattr(cls, "__post_init__"):
+    def fields_of(record: Any) -> dict[str, Any]:
+        if is_from_dict:
+            return {name: record[source] for name, source in sources if source in record}
+        return {name: getattr(record, source) for name, source in sources}
+
+    def at_once(record: Any) -> Any:
+        if type(record) is finished_class:
+            return record
+        fields = fields_of(record)
+        for name, convert in changes:
+            if name in fields:
+                fields[name] = convert(fields[name])
+        return build(fields)
+
+    def steps(record: Any) -> Steps:
+        if type(record) is finished_class:
+            return record
+        fields = fields_of(record)
+        for name, convert in changes:
+            if name in fields:
+                fields[name] = yield from converted(convert, fields[name])
+        return build(fields)
+
+    return Stepwise(steps) if any(isinstance(convert, Stepwise) for _, convert in changes) else at_once
+
+
+def _builder(cls: Any) -> Callable[[dict[str, Any]], Any]:
+    """Returns a function that creates a record as a restore does: what `__post_init__` assigns to
+    the given fields is undone.
+    """
+    if issubclass(cls, (tuple, dict)):
+        return lambda fields: cls(**fields)
+
+    create = constructor(cls)
+    if not hasattr(cls, "__post_init__"):
+        return create
+    assign: Any = msgspec.structs.force_setattr if issubclass(cls, msgspec.Struct) else object.__setattr__
+
+    def build(fields: dict[str, Any]) -> Any:
+        record = create(fields)
         for name, value in fields.items():
             assign(record, name, value)
-    return record
+        return record
+
+    return build

@@ -80,6 +80,11 @@ class StateAccounts:
         if state is not self._state or any(map(is_not, current, known.values)):
             self._attach(state)
 
+    def recount(self, state: Replicated) -> None:
+        """Follows an undo, which has changed the accounts without charging them."""
+        self.ledger.by_prefix.clear()
+        self._attach(state)
+
     def _attach(self, state: Replicated) -> None:
         self._state, self._contents = state, _Contents(state)
         #: Whether the ledger has the size of the whole state.

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import traceback
 import typing
 from collections.abc import Callable
 from typing import Any
 
 from ..._apply.faults import is_node_fault
 from ..codec.defaults import is_constant_factory
-from ..codec.values import types_in
-from ..codec.widening import Convert, unchanged, widening
+from ..codec.stepwise import Convert, Steps, Stepwise, convert_entries, converted
+from ..codec.validation import contents
+from ..codec.widening import to_dict, unchanged, widening
 from ..context import RUNNING
 from ..formats import NEWEST_FORMAT
-from ..table.field import TableType
+from ..table.field import TableType, pieces
+from ..table.typed import Table
 from .layout import Layout, Part, needs_no_arguments
 
 
@@ -58,24 +61,25 @@ class CarryOver:
         if convert is not None and name in new.tables:
             return _to_table(old.tables.get(source), annotation, new.tables[name])
         if convert is not None and source in old.tables:
-            return lambda table: convert(dict(table.items()))
+            return to_dict(unchanged, unchanged) if convert is unchanged else convert
         return convert
 
-    def fill(self, old_state: Any, state: Any) -> dict[str, Exception]:
+    def fill(self, old_state: Any, attributes: dict[str, Any]) -> Steps:
         """Sets the attributes, and returns why some values could not be converted. `upgrade` may still set those."""
         failures = {}
         for name, source in self.defaults.items():
-            vars(state)[name] = source()
+            attributes[name] = source()
         for name, convert in self.carried.items():
             try:
-                vars(state)[name] = convert(vars(old_state)[name])
+                attributes[name] = yield from converted(convert, vars(old_state)[name])
             except Exception as error:
                 if is_node_fault(error):
                     raise
+                traceback.clear_frames(error.__traceback__)  # they hold the partly converted value
                 failures[name] = error
         return failures
 
-    def convert_assigned(self, old_state: Any, state: Any) -> None:
+    def convert_assigned(self, old_state: Any, state: Any) -> Steps:
         """Converts the old fields that `upgrade` has assigned as they are, as in `self.orders = old.sales`."""
         attributes = vars(state)
         for name in sorted(self._new.attributes & attributes.keys()):
@@ -86,7 +90,7 @@ class CarryOver:
                     and self._has_old_classes(source, name, attributes[name])
                     and (convert := self._conversion(source, name))
                 ):
-                    attributes[name] = convert(attributes[name])
+                    attributes[name] = yield from converted(convert, attributes[name])
                     break
 
     def _has_old_classes(self, source: str, name: str, value: Any) -> bool:
@@ -96,7 +100,7 @@ class CarryOver:
         old_only = {cls for _, cls in self._old.fields[source].classes} - {
             cls for _, cls in self._new.fields[name].classes
         }
-        return bool(old_only) and not old_only.isdisjoint(types_in(value))
+        return bool(old_only) and any(kind in old_only for kind, _ in contents(value))
 
 
 def has_classes(layout: Layout, name: str) -> bool:
@@ -136,12 +140,25 @@ def _to_table(old: TableType | None, old_annotation: Any, new: TableType) -> Con
     if key is None or value is None:
         return None
 
-    def convert(rows: Any) -> Any:
-        table = new.new()
-        table.update((key(name), value(row)) for name, row in rows.items())
-        return table
+    def steps(rows: Any) -> Steps:
+        if type(rows) is not Table or new.cls is not Table or rows.declared is None:
+            return (yield from convert_entries(key, value, rows, new.new()))
+        if new.keeps_rows_of(rows.declared):
+            return new.convert(rows)
+        return (yield from _converted_rows(rows, rows.declared, value, new))
 
-    return convert
+    return Stepwise(steps)
+
+
+def _converted_rows(rows: Table[Any, Any], old: TableType, convert: Convert, new: TableType) -> Steps:
+    """The keys keep their encoding and their order, so the rows can be appended."""
+    table = new.new()
+    for piece in pieces(rows.steps()):
+        for key, data in piece.items():
+            piece[key] = new.encode(convert(old.decode(data)))
+            yield
+        table.load(piece)
+    return table
 
 
 def _of_part(old: Part, new: Part) -> Convert | None:
@@ -150,7 +167,7 @@ def _of_part(old: Part, new: Part) -> Convert | None:
         plan = CarryOver(old.layout, new.layout, new.cls)
         if plan.missing or old.kind != new.kind:
             return None
-        one = functools.partial(_converted_part, plan, new)
+        one = Stepwise(functools.partial(_converted_part, plan, new))
 
     if old.key is None or new.key is None:
         return one if old.key is new.key else None
@@ -158,21 +175,22 @@ def _of_part(old: Part, new: Part) -> Convert | None:
     if key is None or (key is unchanged and one is unchanged):
         return key
 
-    def convert(parts: Any) -> Any:
-        converted = {key(name): one(part) for name, part in parts.items()}
-        if len(converted) != len(parts):
+    def steps(parts: Any) -> Steps:
+        new_parts = yield from convert_entries(key, one, parts, {})
+        if len(new_parts) != len(parts):
             raise ValueError("the keys of different parts would become equal")
-        return converted
+        return new_parts
 
-    return convert
+    return Stepwise(steps)
 
 
-def _converted_part(plan: CarryOver, part: Part, old: Any) -> Any:
+def _converted_part(plan: CarryOver, part: Part, old: Any) -> Steps:
     if type(old) is part.cls:
         return old
     assert RUNNING.moment is not None
     new = part.blank(RUNNING.moment)
     vars(new).update(part.layout.defaults(NEWEST_FORMAT))
-    for error in plan.fill(old, new).values():
+    failures = yield from plan.fill(old, vars(new))
+    for error in failures.values():
         raise error
     return new

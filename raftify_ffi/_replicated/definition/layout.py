@@ -88,15 +88,16 @@ class Layout:
         older.commands = {name: signature.at(version, kinds) for name, signature in self.commands.items()}
         return older
 
-    def create_parts(self, version: int, state: Any) -> None:
-        """Creates the parts that this version adds, in the context of the entry that activates it."""
+    def create_parts(self, version: int, state: Any) -> Iterator[None]:
+        """Creates the parts that this version adds, in steps, and in the context of the entry that activates it."""
         for name, part in self.parts.items():
             if name in self.marked and self.marked[name].version == version:
                 state.__dict__[name] = self.marked[name].default()
             elif part.layout.parts and version in part.layout.marks:
                 value = part.of(state.__dict__)
                 for one in (value,) if part.key is None else value.values():
-                    part.layout.create_parts(version, one)
+                    yield from part.layout.create_parts(version, one)
+                    yield
 
     def commands_in(self, version: int, format: int | None) -> dict[str, Signature]:
         """Returns the commands of a class version in one library format, or in any if `format` is None."""

@@ -22,7 +22,7 @@ from ..codec.compare import is_immutable
 from ..codec.generics import filled, home_of, open_parameters, types_given
 from ..codec.hints import enclosing_names, field_hints, method_hints
 from ..codec.table_types import TableBacked
-from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
 from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
@@ -275,11 +275,22 @@ def declared_fields_only(cls: type[T]) -> type[T]:
     return cls
 
 
+def reports_assignments(cls: type[Any]) -> bool:
+    """Returns whether assigning to an attribute calls `RUNNING.on_access`."""
+    return cls.__setattr__ is _set_declared
+
+
 def _set_declared(part: Any, name: str, value: Any) -> None:
     """Sets an attribute of a part. Rejects undeclared attributes, because snapshots would omit them and nodes would
     diverge after a restart.
     """
-    if name not in part.__dict__ or isinstance(part.__dict__[name], TableBacked):
+    if RUNNING.on_access is None:
+        attributes = part.__dict__
+    else:
+        RUNNING.on_access(part, name)
+        attributes = attributes_of(part)
+
+    if name not in attributes or isinstance(attributes[name], TableBacked):
         layout = layout_of(type(part))
         if name not in layout.attributes:
             text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
@@ -287,7 +298,7 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
             # The outcome of a command must have the same text in every release.
             raise AttributeError(f"{text}. {NOT_STATE_ADVICE}" if type(part.raft) is MomentAlone else text)
         if name in layout.tables:
-            old = None if is_lost(part.raft, ORDERED_TABLE_FORMAT) else part.__dict__.get(name)
+            old = None if is_lost(part.raft, ORDERED_TABLE_FORMAT) else attributes.get(name)
             value = layout.tables[name].replacement(old, value)
     object.__setattr__(part, name, value)
 

@@ -8,20 +8,35 @@ state's head records its actual version, which is still the old one if the upgra
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Protocol
+import traceback
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final, Protocol
 
-from ..._apply.faults import is_node_fault
+from ..._apply.faults import LocalFault, is_node_fault
+from ..._util.allocator import reserve
+from ..._util.collector import untracked_chunks
+from ..codec.stepwise import Steps
 from ..context import Moment
 from ..definition.alarm_handlers import interfaces_for_activation, undecided_handlers
 from ..definition.hashes import undecorated_by_hash
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import Replicated
+from ..definition.upgrades import has_upgrade
+from ..formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
+from ..size.estimate import StateSize
+from ..snapshot.read_back import ReadBack
+from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
 from .code_checks import CodeChecks
-from .next_state import activate, saved_state
+from .next_state import NextState, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
+from .slices import Slices
+from .state_check import check_fields
+from .undo_log import UndoLog
+
+_FREED_PER_STEP: Final = 1024
 
 
 class Upgradable(Protocol):
@@ -36,12 +51,13 @@ class Upgradable(Protocol):
     obstacles: Mapping[int, str]
     code_checks: CodeChecks | None
     snapshot_is_due: asyncio.Event
+    size: StateSize
 
     def object_for(self, interface: Interface) -> Any: ...
 
     def enter(self, interface: Interface, state: Any) -> None: ...
 
-    async def undo_activation(self, saved: list[bytes]) -> None: ...
+    async def reload(self, chunks: AsyncIterator[bytes]) -> None: ...
 
 
 class Activation:
@@ -52,6 +68,8 @@ class Activation:
         self._moment = moment
         #: Returns the hash that the entry at an index has activated, or `""`. The node sets it.
         self.activated_hash: Callable[[int], Awaitable[str]] | None = None
+        #: Whether the state may be partly changed or undone, so that no background task may read it.
+        self.is_running = False
 
     def obstacle_to_next_version(self) -> str:
         """Returns why the next version must not be proposed, or `""`. May be called from any thread."""
@@ -66,13 +84,27 @@ class Activation:
     async def advance_to(self, version: int, index: int) -> None:
         """Activates each version up to this one, at the entry with this index."""
         machine = self._machine
+        if not machine.has_begun or machine.interface.version >= version:
+            return
+
+        self.is_running = True
         try:
-            while machine.has_begun and machine.interface.version < version:
+            while machine.interface.version < version:
                 await self._decide_alarm_handlers(index)
                 await self._checked_upgrade_to(machine.interfaces[machine.interface.version + 1], index)
+        except MemoryError as error:
+            traceback.clear_frames(error.__traceback__)
+            raise MemoryError(
+                f"activating version {version} needs more memory than this node has, and every start repeats it; "
+                "give the node more memory, or deploy an `upgrade` or `on_activation` method that builds the same "
+                "state with less, and set the `accept_code` that the node then asks for"
+            ) from error
         except Exception:
             machine.snapshot_is_due.set()
             raise
+        finally:
+            self.is_running = False
+            self._moment._alarmed.set()
 
     async def _decide_alarm_handlers(self, index: int) -> None:
         """Lets the logged hash decide which new alarm handlers are commands, so that a replay agrees with the first run."""
@@ -102,17 +134,87 @@ class Activation:
     async def _upgrade_to(self, new: Interface) -> None:
         machine = self._machine
         old = machine.interface
-        old_state = machine.state
         recorded = machine.versions.row_defaults
-        saved = await saved_state(old, new, old_state, machine.versions, self._moment)
+        log = UndoLog(machine.state) if await self._is_undone_on_failure(new) else None
+
+        state = machine.object_for(new)
+        initial = None if state is machine.state else vars(state).copy()
         try:
-            state = await activate(old, new, old_state, machine.versions, self._moment, machine.object_for)
+            with reserve():
+                await NextState(old, new, machine.state, machine.versions, self._moment, log).build(state)
         except Exception as error:
-            if saved and not is_node_fault(error):
-                await machine.undo_activation(saved)
+            traceback.clear_frames(error.__traceback__)  # they hold the half-built state
+            if initial is not None:
+                replace_attributes(state, initial)
+            if log is not None and not is_node_fault(error):
+                await self._undo(log)
             raise
 
         use_row_defaults(new, state, machine.versions.row_defaults)
+        replaced = await Slices().run(_replaced_items(machine.state, state))
         machine.enter(new, state)
         if new.has_hooks or enums_of(new) != enums_of(old) or machine.versions.row_defaults != recorded:
             machine.snapshot_is_due.set()
+
+        if log is not None:
+            await Slices().run(log.discard())
+        if replaced:
+            machine.size.reset(machine.size.estimate())  # its walks refer to the old containers
+            await Slices().run(replaced.pop() for _ in range(len(replaced)))
+
+    async def _is_undone_on_failure(self, new: Interface) -> bool:
+        """Older formats undo an activation with a snapshot, so they need a valid state."""
+        old = self._machine.interface
+        runs_upgrade = old.cls is not new.cls and has_upgrade(new.cls) and new.format >= CARRY_OVER_FORMAT
+        if not (runs_upgrade or new.has_hooks):
+            return False
+        if new.format >= TOUCHED_FIELDS_FORMAT:
+            return True
+
+        try:
+            await Slices().run(check_fields(self._read_back(), old.fields.values(), self._machine.state))
+        except TypeError as error:
+            if new.has_hooks:
+                raise stays_active(old, error) from None
+            return False  # `upgrade` may be meant to correct the invalid value
+        return True
+
+    def _read_back(self) -> ReadBack:
+        is_strict = self._machine.versions.strict
+        return ReadBack(self._machine.interface, "strict" if is_strict else "lenient", {}, allows_later_values=True)
+
+    async def _undo(self, log: UndoLog) -> None:
+        machine = self._machine
+        try:
+            await Slices().run(log.undo())
+            await Slices().run(log.discard())
+            machine.size.accounts.recount(machine.state)
+            machine.enter(machine.interface, machine.state)
+            if machine.interface.format < TOUCHED_FIELDS_FORMAT:
+                await self._reload()
+        except MemoryError:
+            raise
+        except Exception as error:
+            raise LocalFault(f"cannot restore the state from before the failed activation: {error!r}") from error
+
+    async def _reload(self) -> None:
+        """Has the side effects of an older release's undo, which separates shared objects, for example."""
+        machine, moment = self._machine, self._moment
+        with suppress(TypeError):  # the fields are restored, but a record's other attributes may not be
+            chunks = await captured(self._read_back(), machine.state, moment.index, moment.now, machine.versions)
+            await machine.reload(chunks)
+
+
+def _replaced_items(old_state: Any, state: Any) -> Steps:
+    """Returns the items of the large fields that a migration has replaced, in chunks. Otherwise
+    dropping the old state would free them all in one step.
+    """
+    kept = set(map(id, vars(state).values()))
+    chunks = []
+    for value in list(vars(old_state).values()):
+        if type(value) in (dict, list) and id(value) not in kept and len(value) > _FREED_PER_STEP:
+            items = value.values() if type(value) is dict else value
+            for chunk in untracked_chunks(items, len(value), _FREED_PER_STEP):
+                chunks.append(chunk)
+                yield
+    return chunks

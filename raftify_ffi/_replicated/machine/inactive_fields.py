@@ -24,7 +24,7 @@ from msgspec import Struct, msgpack, structs
 from ..codec.additions import Addition, Path
 from ..codec.compare import field_names, identical
 from ..codec.records import FieldWrapper
-from ..context import RUNNING
+from ..context import RUNNING, attributes_of
 from ..definition.interface import Interface
 from ..snapshot.columns import is_frozen
 from ..snapshot.parts import owners
@@ -96,8 +96,8 @@ class _Guard(FieldWrapper):
                 return drafts[key][1]
             if self._is_slot:
                 return self.replaced.__get__(instance)
-            if self._name in instance.__dict__:
-                return instance.__dict__[self._name]
+            if self._name in (attributes := attributes_of(instance)):
+                return attributes[self._name]
         if self.replaced is _MISSING:
             raise AttributeError(self._name)
         return self.replaced
@@ -110,7 +110,7 @@ class _Guard(FieldWrapper):
         if self._is_slot:
             self.replaced.__set__(instance, value)
         else:
-            instance.__dict__[self._name] = value
+            attributes_of(instance)[self._name] = value
 
     def __delete__(self, instance: Any) -> None:
         drafts = RUNNING.drafts

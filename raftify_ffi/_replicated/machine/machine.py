@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ..._apply.faults import LocalFault, has_memory
+from ..._apply.faults import has_memory
 from ..._capacity.admission import WorkShare
 from ..._capacity.limits import Limits
 from ..._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
@@ -40,10 +40,10 @@ from ..definition.replicated import Replicated, check_fields, versions_of
 from ..definition.signature import Signature, wrong_call
 from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
-from ..formats import CARRY_OVER_FORMAT, INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
+from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT, TOUCHED_FIELDS_FORMAT
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
-from ..snapshot.rows import Pacer, Reading, head_of, snapshot_of, whole
+from ..snapshot.rows import Reading, head_of, snapshot_of, whole
 from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
@@ -123,8 +123,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.activates_versions = type(state).__raftify__.activate == "auto"
         self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
         self.activation_formats = activation_formats(type(state))
-        if CARRY_OVER_FORMAT in self.activation_formats.values():
-            self.joining_format = CARRY_OVER_FORMAT
+        if TOUCHED_FIELDS_FORMAT in self.activation_formats.values():
+            self.joining_format = TOUCHED_FIELDS_FORMAT
         self.digests = self.quota = self
         self.watched = Watched(lambda: self.interface, self._moment)
         #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
@@ -369,18 +369,12 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._raise_format(format)
         await self.activation.advance_to(version, index)
 
-    async def undo_activation(self, saved: list[bytes]) -> None:
-        """Restores the snapshot that was taken before a failed activation."""
+    async def reload(self, chunks: AsyncIterator[bytes]) -> None:
+        """Replaces the state with its own snapshot."""
         reading = Reading(self.declared, self._moment)
-        pacer = Pacer()
-        try:
-            for chunk in saved:
-                for _ in reading.take(chunk):
-                    await pacer.rest()
-            self._remove_undeclared()
-            self._replace_state(reading)
-        except Exception as error:
-            raise LocalFault(f"cannot restore the state from before the failed activation: {error!r}") from error
+        await reading.take_all(chunks)
+        self._remove_undeclared()
+        self._replace_state(reading)
 
     def object_for(self, interface: Interface) -> Any:
         """Returns an object for the state of that version."""

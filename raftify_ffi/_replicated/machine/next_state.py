@@ -1,128 +1,233 @@
-"""Builds the state of the next class version, at the log entry that activates it (S22, versions)."""
+"""Builds the state of the next class version, at the log entry that activates it (S49, activations)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from operator import itemgetter
 from typing import Any
 
-from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
+from ..codec.stepwise import converted_items
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
 from ..definition.interface import Interface
+from ..definition.layout import Layout
 from ..definition.upgrades import carry_over_of, has_upgrade
-from ..formats import CARRY_OVER_FORMAT, EXTRA_TYPES_UPGRADE_FORMAT, NEWEST_FORMAT, STRICT_UPGRADE_FORMAT
+from ..formats import (
+    CARRY_OVER_FORMAT,
+    EXTRA_TYPES_UPGRADE_FORMAT,
+    KEPT_ROWS_FORMAT,
+    NEWEST_FORMAT,
+    STRICT_UPGRADE_FORMAT,
+    TOUCHED_FIELDS_FORMAT,
+)
 from ..snapshot.parts import owners
 from ..snapshot.read_back import ReadBack
-from ..snapshot.rows import Pacer, captured
 from ..table.table_dict import stored_attribute
 from ..versions.class_checks import problems_of_upgrade
 from ..versions.history import Versions
+from .field_access import FieldAccess
 from .inactive_fields import Drafts, guard_fields, reset_added_fields
 from .row_defaults import row_defaults
+from .slices import Slices
+from .state_check import changed_fields, check_fields
+from .undo_log import UndoLog
 
 
-async def saved_state(old: Interface, new: Interface, state: Any, versions: Versions, moment: Moment) -> list[bytes]:
-    """Returns a snapshot that undoes a failed activation, or no chunks if this activation is not undone."""
-    runs_upgrade = old.cls is not new.cls and has_upgrade(new.cls) and new.format >= CARRY_OVER_FORMAT
-    if not (runs_upgrade or new.has_hooks):
-        return []
-    read_back = ReadBack(old, "strict" if versions.strict else "lenient", {}, allows_later_values=True)
-    try:
-        return [chunk async for chunk in await captured(read_back, state, moment.index, moment.now, versions)]
-    except TypeError as error:
-        if new.has_hooks:
-            raise TypeError(f"version {old.version} of {new.name} stays active: {error}") from None
-        return []  # `upgrade` may be meant to correct the invalid value
-
-
-async def activate(
-    old: Interface,
-    new: Interface,
-    old_state: Any,
-    versions: Versions,
-    moment: Moment,
-    object_for: Callable[[Interface], Any],
-) -> Any:
-    """Returns the state of the new version, and records the switch in `versions`. If this raises, the old version stays
-    active. `object_for` provides the object if the new version has another class.
+class NextState:
+    """One attempt to build it. The application's methods are never called from a generator, which
+    would change the error that their `StopIteration` causes.
     """
-    strict, pacer = new.format >= STRICT_UPGRADE_FORMAT, Pacer()
-    if strict and (problems := problems_of_upgrade(old, new, versions.strict)):
-        raise TypeError(f"version {old.version} of {new.name} stays active: {problems[0]}")
-    for _ in reset_added_fields(old, old_state):
-        await pacer.rest()
-    moment._entry, RUNNING.moment = b"", moment
-    RUNNING.drafts = Drafts(new.version, moment._format) if guard_fields(new) else None
-    try:
-        if new.cls is type(old_state):
-            new.layout.create_parts(new.version, state := old_state)
+
+    def __init__(
+        self,
+        old: Interface,
+        new: Interface,
+        old_state: Any,
+        versions: Versions,
+        moment: Moment,
+        log: UndoLog | None,
+    ) -> None:
+        self._old = old
+        self._new = new
+        self._old_state = old_state
+        self._versions = versions
+        self._moment = moment
+        self._slices = Slices()
+        self._access = FieldAccess(old, new, log)
+        self._drafts: Drafts | None = None
+        #: What `self.raft.version` shows. `upgrade` runs in the old version, and hooks in the new one.
+        self._version = old.version
+
+    async def build(self, state: Any) -> None:
+        """Fills in an object of the new class, which may be the old state, and records the switch in
+        `versions`. If this raises, the old version stays active.
+        """
+        old, new, versions = self._old, self._new, self._versions
+        strict = new.format >= STRICT_UPGRADE_FORMAT
+        if strict and (problems := problems_of_upgrade(old, new, versions.strict)):
+            raise stays_active(old, problems[0])
+
+        await self._slices.run(reset_added_fields(old, self._old_state))
+        self._drafts = Drafts(new.version, self._moment._format) if guard_fields(new) else None
+        # The values of a lenient version have never had the strict check.
+        if new.format < TOUCHED_FIELDS_FORMAT or not versions.strict or not self._access.is_observable:
+            await self._slices.run(self._access.touch(self._access.names))
+
+        if state is self._old_state:
+            await self._slices.run(new.layout.create_parts(new.version, state), self._in_entry)
         else:
-            _fill(new, state := object_for(new), old, old_state, moment)
-        _run_hooks(new, state, moment)
-    finally:
-        moment.version = old.version
-        moment._entry = RUNNING.moment = RUNNING.drafts = None
-    if state is not old_state or new.has_hooks:
-        # Activation cannot be undone, so first prove that a snapshot can hold the entire state. Release 0.2.0 rejects a
-        # new state with time zones, and its logs must replay.
+            await self._fill(state)
+        await self._run_hooks(state)
+        if state is not self._old_state or new.has_hooks:
+            await self._check(state, strict)
+
+        versions.switch(old, new, strict)
+        versions.row_defaults = row_defaults(old, new, versions.row_defaults)
+
+    @contextmanager
+    def _in_entry(self) -> Iterator[None]:
+        """Provides the context of a command. Nothing may be awaited in it."""
+        moment = self._moment
+        moment._entry, moment.version = b"", self._version
+        RUNNING.moment, RUNNING.drafts = moment, self._drafts
+        if self._new.format >= KEPT_ROWS_FORMAT:
+            RUNNING.keeps_rows_in = self._new.version
+        try:
+            yield
+        finally:
+            moment._entry, moment.version = None, self._old.version
+            RUNNING.moment = RUNNING.drafts = RUNNING.keeps_rows_in = None
+
+    def _call(self, method: Callable[..., None], owner: Any, *arguments: Any) -> None:
+        """Calls a method of the application, and notes which attributes it uses."""
+        before = attributes_of(owner).copy()
+        RUNNING.on_access = self._access.on_access
+        try:
+            method(owner, *arguments)
+        finally:
+            RUNNING.on_access = None
+
+        after = attributes_of(owner)
+        for name in before.keys() | after.keys():
+            is_kept = name in before and name in after and before[name] is after[name]
+            if not is_kept:
+                self._access.assigned.add(name)
+
+    async def _check(self, state: Any, strict: bool) -> None:
+        """An activation is final, so this first proves that a snapshot can hold the new state."""
+        old, new = self._old, self._new
+        touched = self._access.touched | self._access.assigned
+        fields = list(new.fields.values())
+        if not touched >= self._access.names:
+            fields = await self._slices.run(changed_fields(old, new, state, touched))
+
+        # Release 0.2.0 rejects a new state with time zones, and its logs must replay.
         keeps_zones = new.format >= EXTRA_TYPES_UPGRADE_FORMAT or new.has_hooks
         read_back = ReadBack(new, "strict" if strict else "lenient", {}, keeps_zones=keeps_zones)
         try:
-            async for _ in await captured(read_back, state, 0, 0.0, versions):
-                pass
+            await self._slices.run(check_fields(read_back, fields, state))
         except TypeError as error:
-            raise TypeError(f"version {old.version} of {new.name} stays active: {error}") from None
-    versions.switch(old, new, strict)
-    versions.row_defaults = row_defaults(old, new, versions.row_defaults)
-    return state
+            raise stays_active(old, error) from None
+
+    # ---- `on_activation` ---------------------------------------------------------------------------------------------
+
+    async def _run_hooks(self, state: Any) -> None:
+        self._version = self._new.version
+        for path, _, layout in self._new.owners():
+            for hook in layout.hooks.get(self._version, ()):
+                await self._slices.run(self._access.touch({part.attribute for part in path}))
+                await self._slices.run(self._access.save_ahead(hook))
+                found = await self._slices.run(converted_items(itemgetter(1), owners(state, path)))
+
+                waiting = deque(found)
+                with self._access.observing():
+                    while waiting:
+                        self._run_slice_of_hooks(hook, layout, waiting)
+                        await self._slices.rest()
+
+    def _run_slice_of_hooks(self, hook: Callable[[Any], None], layout: Layout, waiting: deque[Any]) -> None:
+        with self._in_entry():
+            while waiting:
+                if (owner := waiting.popleft()) is not None:
+                    self._call(hook, owner)
+                    _reject_undeclared(owner, layout, hook)
+                if self._slices.is_spent:
+                    return
+
+    # ---- `before=` ---------------------------------------------------------------------------------------------------
+
+    async def _fill(self, state: Any) -> None:
+        """Sets the fields of `state` from the old fields of the same names, and with its method `upgrade`."""
+        old, new = self._old, self._new
+        with self._in_entry():
+            inactive = new.layout.defaults(NEWEST_FORMAT)
+
+        if new.format >= CARRY_OVER_FORMAT:
+            await self._carry_over(state, inactive)
+        elif has_upgrade(new.cls):
+            replace_attributes(state, inactive)
+            self._run_upgrade(state)
+        else:
+            self._assign_unconverted(state, inactive)
+
+        attributes = vars(state)
+        with self._in_entry():
+            for name, default in new.layout.before_loading(1, self._moment).items():
+                if name not in new.layout.tables:  # `upgrade` cannot know the library's fields
+                    attributes.setdefault(name, getattr(self._old_state, name, default))
+            if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
+                what = "does not set" if wrong[0] in new.attributes else "sets the undeclared field"
+                raise AttributeError(f"{new.name}.upgrade {what} {wrong[0]}; version {old.version} stays active")
+            new.layout.convert_tables(attributes)
+
+    def _assign_unconverted(self, state: Any, inactive: dict[str, Any]) -> None:
+        new = self._new
+        with self._in_entry():
+            attributes = {name: stored_attribute(self._old_state, name) for name in new.attributes - inactive.keys()}
+            attributes |= inactive
+            for name in new.attributes & new.parts.keys():
+                attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
+        replace_attributes(state, attributes)
+
+    def _run_upgrade(self, state: Any) -> None:
+        with self._in_entry(), self._access.observing():
+            self._call(self._new.cls.upgrade, state, self._old_state)
+
+    async def _carry_over(self, state: Any, attributes: dict[str, Any]) -> None:
+        new = self._new
+        plan = carry_over_of(self._old, new)
+        failures = await self._slices.run(plan.fill(self._old_state, attributes), self._in_entry)
+        if has_upgrade(new.cls):
+            await self._slices.run(self._access.save_ahead(new.cls.upgrade))
+
+        replace_attributes(state, attributes)
+        attributes.clear()  # a value that `upgrade` replaces must be freed
+        if has_upgrade(new.cls):
+            self._run_upgrade(state)
+            await self._slices.run(plan.convert_assigned(self._old_state, state), self._in_entry)
+
+        for name, error in failures.items():
+            if name not in vars(state):
+                reason = f"{name} cannot be carried over ({error}); set it in {new.cls.__name__}.upgrade"
+                raise stays_active(self._old, reason)
 
 
-def _run_hooks(new: Interface, state: Any, moment: Moment) -> None:
-    moment.version = new.version
-    for path, cls, layout in new.owners():
-        for hook in layout.hooks.get(new.version, ()):
-            for owner in [owner for _, owner in owners(state, path) if owner is not None]:
-                hook(owner)
-                if strays := vars(owner).keys() - layout.attributes - {RESERVED_ATTRIBUTE}:
-                    kind = cls.__name__
-                    name = min(strays)
-                    raise AttributeError(
-                        f"{kind}.{hook.__name__} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
-                    )
+def stays_active(old: Interface, reason: object) -> TypeError:
+    return TypeError(f"version {old.version} of {old.name} stays active: {reason}")
 
 
-def _fill(new: Interface, state: Any, old: Interface, old_state: Any, moment: Moment) -> None:
-    """Sets the fields of `state` from the old fields of the same names, and with its method `upgrade`."""
-    attributes = state.__dict__
+def replace_attributes(state: Any, values: dict[str, Any]) -> None:
+    attributes = vars(state)
     for name in attributes.keys() - {RESERVED_ATTRIBUTE}:
-        del attributes[name]  # set by `__init__` on this node only
-    inactive = new.layout.defaults(NEWEST_FORMAT)
-    attributes.update(inactive)
-    if new.format >= CARRY_OVER_FORMAT:
-        _carry_over(new, state, old, old_state)
-    elif has_upgrade(new.cls):
-        state.upgrade(old_state)
-    else:
-        attributes.update({name: stored_attribute(old_state, name) for name in new.attributes - inactive.keys()})
-        for name in new.attributes & new.parts.keys():
-            attributes[name] = new.parts[name].renewed(attributes[name], moment)
-    for name, default in new.layout.before_loading(1, moment).items():
-        if name not in new.layout.tables:  # `upgrade` cannot know the library's fields
-            attributes.setdefault(name, getattr(old_state, name, default))
-    if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
-        what = "does not set" if wrong[0] in new.attributes else "sets the undeclared field"
-        raise AttributeError(f"{new.name}.upgrade {what} {wrong[0]}; version {old.version} stays active")
-    new.layout.convert_tables(attributes)
+        del attributes[name]
+    attributes.update(values)
 
 
-def _carry_over(new: Interface, state: Any, old: Interface, old_state: Any) -> None:
-    plan = carry_over_of(old, new)
-    failures = plan.fill(old_state, state)
-    if has_upgrade(new.cls):
-        state.upgrade(old_state)
-        plan.convert_assigned(old_state, state)
-
-    for name, error in failures.items():
-        if name not in vars(state):
-            raise TypeError(
-                f"version {old.version} of {new.name} stays active: {name} cannot be carried over ({error}); set it in "
-                f"{new.cls.__name__}.upgrade"
-            )
+def _reject_undeclared(owner: Any, layout: Layout, hook: Callable[[Any], None]) -> None:
+    if strays := attributes_of(owner).keys() - layout.attributes - {RESERVED_ATTRIBUTE}:
+        kind = type(owner).__name__
+        name = min(strays)
+        raise AttributeError(
+            f"{kind}.{hook.__name__} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
+        )

@@ -58,16 +58,29 @@ def row(value: bytes) -> bytes:
     return ROW + len(value).to_bytes(4, "big") + value
 
 
-def capture(read_back: ReadBack, field: Field, state: Any) -> Iterator[Job]:
-    """Captures a field, in one step for each job. The state must not change until this iterator is exhausted."""
+def capture(read_back: ReadBack, field: Field, state: Any, *, with_packed_rows: bool = True) -> Iterator[Job]:
+    """Captures a field, in one step for each job. The state must not change until this iterator is exhausted.
+
+    A mere check needs no packed rows, because their table has validated them.
+    """
     interface = read_back.interface
     later = _Writer(read_back, field, None)
     prefix = (b"\x92" + msgpack.encode(field.name),)
     levels = field.depth + (field.own.container is not None)
+    if field.is_packed and not with_packed_rows:
+        return _empty_tables(field, state, lambda piece: later.rows(field.shape, piece, prefix, levels))
     if field.converted:
         return _converted(field, state, lambda piece: later.rows(field.shape, piece, prefix, levels))
     value = value_of(interface.cls.__name__, field, state.__dict__, field.above)
     return _Writer(read_back, field, later).rows(field.shape, value, prefix, levels)
+
+
+def _empty_tables(field: Field, state: Any, rows: Callable[[Any], Iterator[Job]]) -> Iterator[Job]:
+    assert field.table is not None
+    for keys, owner in owners(state, field.above):
+        if owner is not None:
+            field.table.save(owner.__dict__.get(field.attribute), is_packed=True)  # raises unless it is a table
+        yield chunks_of(rows(nested(keys, {})))
 
 
 def _converted(field: Field, state: Any, rows: Callable[[Any], Iterator[Job]]) -> Iterator[Job]:

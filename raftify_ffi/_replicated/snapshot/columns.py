@@ -151,7 +151,7 @@ class Columns:
             return not hasattr(kind, "__post_init__") and not kind.__struct_config__.dict
         if kind.__new__ is not object.__new__ or hasattr(kind, "__del__"):
             return False
-        return not has_extra_attributes(kind, list(_with_dict(kind, records, fields)))
+        return not has_extra_attributes(kind, list(with_dict(kind, records, fields)))
 
     def _build_records(self, kind: Any, fields: list[Sequence[Any]]) -> Sequence[Any]:
         if issubclass(kind, tuple):
@@ -178,7 +178,7 @@ def is_frozen(kind: Any) -> bool:
     return bool((kind.__struct_config__ if issubclass(kind, msgspec.Struct) else kind.__dataclass_params__).frozen)
 
 
-def _with_dict(kind: Any, records: Sequence[Any], fields: int) -> Iterator[Any]:
+def with_dict(kind: Any, records: Sequence[Any], fields: int) -> Iterator[Any]:
     """Leaves out the records that store exactly their fields inline, because `vars` would create their `__dict__`."""
     if not kind.__dictoffset__ or not all(field.init for field in kind.__dataclass_fields__.values()):
         return iter(records)

@@ -15,6 +15,7 @@ from ..codec.additions import Default, fill, strip
 from ..codec.annotations import analyze_type, kind_at
 from ..codec.compare import field_names
 from ..codec.result_encoder import ResultEncoder
+from ..codec.same_encoding import has_same_encoding
 from ..codec.table_types import TableBacked
 from ..codec.values import Codec
 from ..context import RUNNING
@@ -57,6 +58,8 @@ class TableType:
         #: The defaults of those fields in the code, and the other ones that a state has recorded for them, if any.
         self.row_defaults = [one.default for one in self._value.additions]
         self._recorded: list[Default] = []
+        #: Caches `has_same_encoding` by the old rows' encoder and the version, because each part has a table.
+        self._same_encodings: dict[tuple[object, int], bool] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _table_type, (self.where, self._annotation, self._recorded)
@@ -103,6 +106,18 @@ class TableType:
         mine, theirs = analyze_type(self.as_dict), analyze_type(other.as_dict)
         return mine.text == theirs.text and not theirs.additions
 
+    def keeps_rows_of(self, other: TableType) -> bool:
+        """Returns whether a running activation can share the rows of a table with a narrower type."""
+        version = RUNNING.keeps_rows_in
+        if version is None or self.cls is not other.cls or other.row_defaults or other._recorded:
+            return False
+
+        key = other._encode, version
+        if key not in self._same_encodings:
+            old, new = analyze_type(other.as_dict), analyze_type(self.as_dict)
+            self._same_encodings[key] = has_same_encoding(old.info, new.info, version)
+        return self._same_encodings[key]
+
     def new(self) -> TableBackedMapping[Any, Any]:
         return self.convert({})
 
@@ -115,10 +130,11 @@ class TableType:
         if type(value) is self.cls and value.declared is None:
             value.declared = self
             return value
-        if isinstance(value, TableBackedMapping) and value.declared and self.reads_values_of(value.declared):
-            table = copy.copy(value)
-            table.declared = self.with_row_defaults(value.declared._recorded)
-            return table
+        declared = value.declared if isinstance(value, TableBackedMapping) else None
+        if declared and (self.keeps_rows_of(declared) or self.reads_values_of(declared)):
+            shared: Any = copy.copy(value)
+            shared.declared = self.with_row_defaults(declared._recorded)
+            return typing.cast("TableBackedMapping[Any, Any]", shared)
         table = self.convert(self.cls())
         table.update(value.items())
         return table

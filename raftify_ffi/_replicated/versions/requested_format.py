@@ -9,6 +9,7 @@ from typing import Any
 from ..definition.interface import Interface
 from ..definition.layout import Layout
 from ..definition.replicated import layout_of, versions_of
+from ..definition.upgrades import has_upgrade
 from ..formats import (
     CARRY_OVER_FORMAT,
     CLASS_DEFAULT_FORMAT,
@@ -16,6 +17,7 @@ from ..formats import (
     EXTRA_TYPES_UPGRADE_FORMAT,
     INACTIVE_ROW_FIELD_FORMAT,
     NO_FORMAT,
+    TOUCHED_FIELDS_FORMAT,
 )
 from ..table.typed import Table
 from .class_checks import warnings_of
@@ -40,8 +42,9 @@ def activation_formats(cls: type[Any]) -> dict[int, int]:
     versions = [interface for _, interface in sorted(versions_of(cls).items())]
     formats = {}
     for old, new in pairwise(versions):
-        if may_use_carry_over(old, new):
-            formats[new.version] = CARRY_OVER_FORMAT
+        only_carries_over = old.cls is not new.cls and not has_upgrade(new.cls)
+        if new.has_hooks or only_carries_over or may_use_carry_over(old, new):
+            formats[new.version] = TOUCHED_FIELDS_FORMAT
         elif warnings_of(new) or _may_build_zones(old, new):
             formats[new.version] = EXTRA_TYPES_UPGRADE_FORMAT
     return formats
