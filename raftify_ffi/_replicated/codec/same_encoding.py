@@ -57,7 +57,7 @@ def _is_same_member(old: Any, new: Any, version: int) -> bool:
 
 
 def _has_unlisted_values(kind: Any) -> bool:
-    """Flags have them, and so may any enum with its own `_missing_`."""
+    """An enum with its own `_missing_` may have them."""
     if not isinstance(kind, seen.EnumType):
         return False
     return any("_missing_" in vars(base) for base in kind.cls.__mro__ if base is not enum.Enum)
@@ -80,10 +80,9 @@ def _is_same_record(old: Any, new: Any, version: int) -> bool:
     if [field.encode_name for field in old.fields] != [field.encode_name for field in fields]:
         return False
 
-    omits_defaults = isinstance(old, seen.StructType) and class_of(old).__struct_config__.omit_defaults
     for before, after in zip(old.fields, fields):
-        may_be_omitted = omits_defaults or not before.required
-        if may_be_omitted and not _has_same_default(before, after):
+        # A row may lack a field that has a default.
+        if not before.required and not _has_same_default(before, after):
             return False
         if not has_same_encoding(before.type, after.type, version):
             return False
@@ -102,7 +101,7 @@ def _struct_options(record: Any) -> tuple[Any, ...]:
     if not isinstance(record, seen.StructType):
         return ()
     config = class_of(record).__struct_config__
-    return config.tag_field, config.array_like, config.omit_defaults, config.forbid_unknown_fields
+    return config.tag_field, config.array_like, config.forbid_unknown_fields
 
 
 def _has_same_default(old: seen.Field, new: seen.Field) -> bool:
