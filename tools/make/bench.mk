@@ -1,6 +1,6 @@
 # The benchmarks, which benches/README.md describes. They run on the optimised wheel.
 
-.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-calls bench-disk bench-sql bench-busy bench-parts plots
+.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-migrations bench-calls bench-disk bench-sql bench-busy bench-parts plots
 
 RUN_BENCH = BENCH_PYTHON="$${BENCH_PYTHON:-$(OPTIMISED_BIN)/python}" $(OPTIMISED_BIN)/python
 
@@ -15,6 +15,9 @@ bench-scale: $(OPTIMISED) ## bench: measure speed by node count, command size an
 
 bench-kit: $(OPTIMISED) ## bench: compare the kit's locks, queues, dicts and rows with etcd and Redis
 	@cd benches && $(RUN_BENCH) -m kit $(BENCH)
+
+bench-migrations: $(OPTIMISED) ## bench: measure how long the activation of a class version pauses writes
+	@$(RUN_BENCH) benches/migrations.py $(BENCH)
 
 bench-startup: $(OPTIMISED) ## bench: measure the CPU time of imports and of short CLI commands
 	@$(RUN_BENCH) benches/startup.py $(BENCH)
