@@ -154,6 +154,11 @@ def _report_replay(found: Rehearsal, changes: Review | None, against: str | None
             lines.append(
                 f"Version {found.newest} can be activated on this state; the active version is {found.version}."
             )
+        if found.activation_peak_memory is not None:
+            lines.append(
+                f"The activation took {found.activation_seconds:.1f} s, with a peak of "
+                f"{_render.size_text(found.activation_peak_memory)} of memory. A node also needs memory for its buffers."
+            )
         if difference is None and found.commands:
             lines.append(f"All outcomes are identical{' in both state machines' if against else ' in each process'}.")
         _print(lines + _notes(changes, found))

@@ -59,6 +59,9 @@ class Rehearsal:
     not_upgraded: str
     #: Whether states were compared, or only results.
     compared_states: bool
+    #: What the activation took, and the most bytes of memory that its process used. None without a new version.
+    activation_seconds: float | None = None
+    activation_peak_memory: int | None = None
 
 
 class Program(NamedTuple):
@@ -227,6 +230,8 @@ def _compare(recording: Recording, pairs: list[_Pair], states_at: list[int]) -> 
         mine.newest,
         mine.not_upgraded,
         compared,
+        mine.activation_seconds,
+        mine.activation_peak_memory,
     )
 
 

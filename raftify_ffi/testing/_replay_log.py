@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import sys
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -15,6 +16,7 @@ from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._errors import Refused
 from ._alone import Alone
+from ._peak_memory import peak_memory, reset_peak_memory
 from ._states import State
 
 
@@ -53,6 +55,9 @@ class Replayed(msgspec.Struct):
     newest: int = 0
     #: Why the newest version cannot be activated on the final state.
     not_upgraded: str = ""
+    #: What that activation took, and the most bytes of memory that the process used in it.
+    activation_seconds: float | None = None
+    activation_peak_memory: int | None = None
 
 
 async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed:
@@ -76,8 +81,17 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
     if alone.machine is not None and not done.stopped:
         done.version, done.newest = alone.versions()
         if request.until == request.recording.count and not request.details:
-            done.not_upgraded = await alone.upgrade()
+            await _activate(alone, done)
     return done
+
+
+async def _activate(alone: Alone, done: Replayed) -> None:
+    reset_peak_memory()
+    begun = time.monotonic()
+    done.not_upgraded = await alone.upgrade()
+    if done.newest > done.version:
+        done.activation_seconds = time.monotonic() - begun
+        done.activation_peak_memory = peak_memory()
 
 
 async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:

@@ -125,6 +125,7 @@ async def test_a_new_version_is_tried_on_the_state_at_the_end(bank: Path, larges
     told, complaint = await rehearsed(bank, NEXT.replace("LARGEST", largest), "--against", "bank:Accounts")
     assert (told["version"], told["newest"], told["difference"]) == (1, 2, None), complaint
     assert said in complaint and bool(said) == bool(complaint), complaint
+    assert told["activation_seconds"] is not None and told["activation_peak_memory"] > 1 << 20
 
 
 async def test_a_log_in_which_another_version_came_into_force_is_applied_in_both(tmp_path: Path) -> None:
