@@ -394,6 +394,10 @@ class Applier:
                 text = text_of(error).encode("utf-8", "replace")
                 outcomes = OUTCOME.pack(index, 1, len(text)) + text
             except BaseException as error:
+                if self._stopping and isinstance(error, asyncio.CancelledError):
+                    self.fault, self.fault_reported = error, True  # no reader may see this state
+                    self._log.warning("stopped while activating version %d; its next start repeats that", version)
+                    raise MachineStopped from error
                 self._machine_failed(request, index, "upgrade", error)
             finally:
                 self.scheduler.busy = False

@@ -584,6 +584,7 @@ class Raft(Generic[S]):
         """Returns `fn(store)` for this node's current state, without contacting the cluster.
 
         The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
+        The same goes for the activation of a class version.
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.

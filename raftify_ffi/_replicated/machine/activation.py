@@ -97,7 +97,7 @@ class Activation:
             raise MemoryError(
                 f"activating version {version} needs more memory than this node has, and every start repeats it; "
                 "give the node more memory, or deploy an `upgrade` or `on_activation` method that builds the same "
-                "state with less, and set the `accept_code` that the node then asks for"
+                "state with less, and set `accept_code` if the node then asks for it"
             ) from error
         except Exception:
             machine.snapshot_is_due.set()

@@ -24,6 +24,7 @@ from ..codec.table_types import TableBacked
 from ..context import attributes_of
 from ..definition.replicated import Replicated
 from ..snapshot.columns import with_dict
+from ..table.byte_table import ByteTable
 
 #: The number of objects that one step saves, and the number of their items.
 _BATCH_OBJECTS: Final = 1024
@@ -110,6 +111,12 @@ class UndoLog:
             objects = [one for one in objects if _add_new(self._deep, one)]
         if issubclass(kind, Replicated):
             yield from self._save_owners(objects)
+            return
+
+        if issubclass(kind, ByteTable):
+            for table in objects:  # in one entry, so that a stale read never finds half a table
+                self._entries.append(partial(table.__setstate__, table.__getstate__()))
+                yield ()
             return
 
         if container is not None:

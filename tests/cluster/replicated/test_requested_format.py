@@ -28,6 +28,8 @@ from support.replicated.requested_format import NEXT, Changes, Plain
 #: Behaviours that are not worth the ability to roll back, so that only some classes get them.
 OPTIONAL = (
     "CARRY_OVER_FORMAT",
+    "KEPT_ROWS_FORMAT",
+    "TOUCHED_FIELDS_FORMAT",
     "CLASS_DEFAULT_FORMAT",
     "EXTRA_TYPES_UPGRADE_FORMAT",
     "HEADROOM_FORMAT",

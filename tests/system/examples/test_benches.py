@@ -118,6 +118,13 @@ def test_python_calls_are_counted(tmp_path: Path) -> None:
     assert len(counts) == 3 and all(counts), done.stdout + done.stderr
 
 
+def test_the_pause_of_a_migration_is_measured(tmp_path: Path) -> None:
+    done = run(["migrations.py", "--rows", "100", "--cases", "convert-table"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "| convert-table |" in done.stdout
+    assert not any(tmp_path.iterdir())
+
+
 def test_the_start_of_the_cli_is_measured(tmp_path: Path) -> None:
     done = run(["startup.py", "--rounds", "1"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -29,7 +29,7 @@ class Wider:
     text: str | None
 @dataclass
 class Counted:
-    text: str
+    text: str | None
     def __post_init__(self): made.append(1)
 class Shelf(Replicated):
     items: list[Counted]
