@@ -14,7 +14,7 @@ use crate::requests;
 ///
 /// Every member must be available and support the version (see "versions" in raftify_config_set).
 /// Otherwise nothing changes, and the request fails with RAFTIFY_ERR_MEMBERSHIP and a message that names
-/// those members.
+/// those members. It also fails while the members' states differ: see raftify_force_machine_version.
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
@@ -50,6 +50,45 @@ pub unsafe extern "C" fn raftify_client_set_machine_version(
     // SAFETY: every pointer is NULL or as the preface of the header demands.
     unsafe {
         client::submit(client, token, timeout_ms, error, || Ok(Request::Admin(AdminCommand::SetVersion(version))))
+    }
+}
+
+/// Like raftify_set_machine_version, but also activates the version while the members' states differ.
+///
+/// token, timeout_ms, error: as for raftify_propose.
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.7.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_force_machine_version(
+    node: *mut NodeHandle,
+    token: u64,
+    version: u32,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        requests::submit(node, token, timeout_ms, error, || Ok(Request::Admin(AdminCommand::ForceVersion(version))))
+    }
+}
+
+/// Like raftify_force_machine_version, but sends the request to the cluster's leader.
+///
+/// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+///   30 s.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+///   CLOSED, FORKED. Since: 0.7.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_client_force_machine_version(
+    client: *mut ClientHandle,
+    token: u64,
+    version: u32,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        client::submit(client, token, timeout_ms, error, || Ok(Request::Admin(AdminCommand::ForceVersion(version))))
     }
 }
 

@@ -149,6 +149,9 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   store_kind                    -          what the state machine is: see below
 ///   code                          -          fingerprint of the state machine's code: see below
 ///   code_changed_at               0          last index that other code applied: see below
+///   code_id                       0          number that identifies the application's release: see below
+///   code_edits                    -          what this release has edited: see below
+///   canary                        false      hold this node back if its release differs: see below
 ///   code_error                    -          reported as the status's "error": see below
 ///   code_notice                   -          reported as the status's "code_notice": see below
 ///   store_notice                  -          reported as the status's "store_notice"; can be changed
@@ -260,6 +263,11 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///
 /// "code_changed_at": the node sends its snapshot to a peer that lacks entries up to this index, so that
 /// the peer does not apply them with the new code.
+///
+/// "canary": if this node's state differs from that of a majority whose "code_id" it has seen before its
+/// own, it stops applying and serving, and its error quotes "code_edits". When it is started with another
+/// "code_id", it saves a backup and installs the majority's snapshot. With the same one and without
+/// "canary", it keeps its state.
 ///
 /// "tls_cert", "tls_key" and "tls_ca": paths of PEM files; set all three or none. They enable mutual
 /// TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.

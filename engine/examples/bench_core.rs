@@ -30,6 +30,7 @@ fn identity(id: NodeId, initial: &BTreeMap<NodeId, String>) -> Identity {
         past: Default::default(),
         archive_position: 0,
         backoff: Default::default(),
+        releases: Default::default(),
     }
 }
 

@@ -45,6 +45,7 @@ fn open(dir: &Path, engine: LogEngine) -> Log {
                 past: Default::default(),
                 archive_position: 0,
                 backoff: Default::default(),
+                releases: Default::default(),
             },
             cluster: ClusterRecord { index: 1, cluster: cluster.clone() },
             hard_state: HardState { term: 1, vote: 1, commit: 1 },

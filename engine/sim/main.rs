@@ -15,6 +15,7 @@
 //! `cargo run -p raftify-sim --example replay -- --script FILE`, or the seed with `-- --seed N`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod canaries;
 mod failover;
 mod founding;
 mod fragments;

@@ -22,7 +22,7 @@ pub mod transport;
 
 pub use raftify_core as core;
 pub use raftify_core::types::{
-    address, budget, cluster, config, disk, entry, error, machine, prepare, query_turns, request, roll_call,
+    address, budget, cluster, config, disk, entry, error, machine, prepare, query_turns, releases, request, roll_call,
     shared_buffer, status, verification, wire,
 };
 pub(crate) use raftify_core::types::{checksum, log_state, protobuf_fields};

@@ -252,6 +252,7 @@ fn build(
             past: Default::default(),
             archive_position: 0,
             backoff: Default::default(),
+            releases: Default::default(),
         };
         // Only term, commit and index are taken from this bootstrap record. The members come from `cluster`.
         let (hard_state, record, snapshot) =

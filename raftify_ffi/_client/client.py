@@ -314,14 +314,15 @@ class RaftServiceClient:
         )
         return tuple(map(ReplacedState.from_json, json.loads(reply)))
 
-    async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+    async def set_version(self, version: int, *, force: bool = False, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""
         refuse_inside_store("set_version()")
         number = checked("version", "count", version)
         timeout = await check_activation(
             self._caller, number, timeout, max(self._caller.default_timeout, _CHANGE_TIMEOUT_S)
         )
-        await self._caller.request("set_version()", NativeClient.set_machine_version, timeout, number)
+        request = NativeClient.force_machine_version if force else NativeClient.set_machine_version
+        await self._caller.request("set_version()", request, timeout, number)
 
     # ---- names of earlier releases -----------------------------------------------------------------------------------
 

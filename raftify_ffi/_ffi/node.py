@@ -137,6 +137,9 @@ class NativeNode(Pointer):
     def set_machine_version(self, token: int, timeout_ms: int, version: int) -> None:
         self._call(lib.raftify_set_machine_version, token, version, timeout_ms)
 
+    def force_machine_version(self, token: int, timeout_ms: int, version: int) -> None:
+        self._call(lib.raftify_force_machine_version, token, version, timeout_ms)
+
     def set_state_quota(self, token: int, timeout_ms: int, quota: int) -> None:
         self._call(lib.raftify_set_state_quota, token, quota, timeout_ms)
 

@@ -860,20 +860,23 @@ class Raft(Generic[S]):
 
     # ---- maintenance -------------------------------------------------------------------------------------------------
 
-    async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+    async def set_version(self, version: int, *, force: bool = False, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the store on all members, at the same log entry.
 
         A store's versions come from its `Replicated` class, or its `applies_versions`. Returns once this node's
         store has switched to the new version. You cannot go back to an earlier one.
 
+        No version is activated while the members' states differ, unless you pass `force=True`.
+
         Raises:
-            MembershipError: A member is unavailable or does not support the version. The message names it. Nothing
-                was changed.
+            MembershipError: A member is unavailable or does not support the version, or the states differ. The
+                message says which. Nothing was changed.
             ApplyError: The class's `upgrade` or an `on_activation` method raised, and the class keeps running the
                 previous version. If `committed` is False, a check failed beforehand, and you can still roll back.
         """
         refuse_inside_store("set_version()")
-        await set_version(self._caller, self._node_store, checked("version", "count", version), timeout)
+        number = checked("version", "count", version)
+        await set_version(self._caller, self._node_store, number, timeout, force=force)
 
     async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
         """Sets the cluster's state quota, and enforces it. The value survives restarts and leader changes.

@@ -13,7 +13,7 @@ from .conditions import wait_for_conditions
 from .node_caller import NodeCaller
 
 
-async def set_version(caller: NodeCaller, store: Store, version: int, timeout: Timeout) -> None:
+async def set_version(caller: NodeCaller, store: Store, version: int, timeout: Timeout, *, force: bool) -> None:
     default = caller.config.conf_change_request_timeout
     if needed_format := store.activation_formats.get(version):
         timeout = await _wait_for_format(caller, version, needed_format, seconds(timeout, default))
@@ -22,7 +22,8 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
         _, timeout = await caller.opened(timeout, default)
         timeout = await check_activation(caller, version, timeout, default)
 
-    await caller.admin_request(NativeNode.set_machine_version, timeout, version)
+    request = NativeNode.force_machine_version if force else NativeNode.set_machine_version
+    await caller.admin_request(request, timeout, version)
 
 
 async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit: float | None) -> float | None:

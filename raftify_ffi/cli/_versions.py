@@ -79,19 +79,24 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
             "older versions are no longer needed, and can be removed. To restore a backup or an archive from before "
             f"index {since}, keep a release that has them"
         )
+    has_newer = any(max(one["knows"] or [0]) > in_force for one in members)
+    if has_newer and (newest.get("verification") or {}).get("differences"):
+        console.print("no version is activated while the members' states differ; see `raftify_cli verify ADDR`")
     console.print(_render.styled(describe_format(newest)))
 
 
 @version.command("set", short_help="Activate the next version.")
 @_options.any_node
 @click.argument("number", type=click.IntRange(min=1), metavar="VERSION")
+@click.option("--force", is_flag=True, help="Activate it even if the members' states differ.")
 @_options.changes
-def version_set(addr: str, number: int, timeout: float, output: str) -> None:
+def version_set(addr: str, number: int, force: bool, timeout: float, output: str) -> None:
     """Activate VERSION of the cluster's state machine, on all members at the same log entry.
 
-    Every member must run an application that supports it. Activation cannot be undone.
+    Every member must run an application that supports it, and their states must not differ. Activation
+    cannot be undone.
     """
-    _cluster.change(addr, timeout, lambda client: client.set_version(number, timeout=timeout))
+    _cluster.change(addr, timeout, lambda client: client.set_version(number, force=force, timeout=timeout))
     _render.say(output, f"version {number} is active", {"version": number})
 
 

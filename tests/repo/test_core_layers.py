@@ -25,7 +25,7 @@ LAYERS = [
         "repair",
         "replication",
     ],
-    ["requests", "verification"],
+    ["canary", "requests", "verification"],
     ["machine_versions", "snapshot"],
     ["failover", "prepare", "switch"],
     ["core"],

@@ -59,6 +59,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_step_down(n, 1, -2, e);
         raftify_prepare_stop(n, 1, -2, e);
         raftify_set_machine_version(n, 1, 2, -2, e);
+        raftify_force_machine_version(n, 1, 2, -2, e);
         raftify_verify(n, 1, -2, e);
         raftify_repair(n, 1, 2, -2, e);
         raftify_acknowledge_replaced_states(n, 1, -2, e);
@@ -96,6 +97,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_client_change_members(c, 1, change, 1, -2, e);
         raftify_client_transfer_leader(c, 1, 2, -2, e);
         raftify_client_set_machine_version(c, 1, 2, -2, e);
+        raftify_client_force_machine_version(c, 1, 2, -2, e);
         raftify_client_verify(c, 1, -2, e);
         raftify_client_repair(c, 1, 2, -2, e);
         raftify_client_acknowledge_replaced_states(c, 1, -2, e);

@@ -26,6 +26,7 @@
 mod actions;
 mod admission;
 mod apply;
+mod canary;
 mod clock;
 mod compatibility;
 mod consensus;

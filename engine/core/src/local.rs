@@ -51,6 +51,11 @@ impl Local {
         self.disk.as_ref().map_or(Room::UNLIMITED, |disk| disk.room)
     }
 
+    /// Whether this node must neither use nor pass on its state and its snapshots (S48, canary).
+    pub(crate) fn has_invalid_state(&self) -> bool {
+        self.identity.releases.is_invalid()
+    }
+
     /// The origin of an entry for this node's request. `u64::MAX` stands for no request.
     pub(crate) fn origin(&self, sequence: u64) -> Origin {
         Origin { node: self.id, start: self.start, sequence }

@@ -38,8 +38,10 @@ use crate::types::wire::Hello;
 pub(crate) struct Program {
     /// The first index that the application cannot apply.
     stops_at: Option<u64>,
-    /// The reason why it cannot. `None` unless the node is held back.
+    /// The reason why it cannot.
     held: Option<String>,
+    /// Why the node is held back although it may support the version (S48, canary).
+    invalid_state: Option<String>,
     /// Whether another node has announced versions. If so, a node whose application declares none announces
     /// the first version. Otherwise its handshake would look like that of an older release.
     heard: bool,
@@ -133,6 +135,21 @@ fn check_change(local: &Local, peers: &PeerTable, number: u32) -> Result<Machine
     check_members(local, peers, number)
 }
 
+/// Rejects a new version during an alarm, because its activation ends the option to roll back.
+pub(crate) fn check_no_alarm(local: &Local, number: u32) -> Result<()> {
+    let is_next = number == local.cluster.machine_version().number.saturating_add(1);
+    let first = local.cluster.checks.as_ref().and_then(|checks| checks.differences.first());
+    let Some(difference) = first.filter(|_| is_next && number != local.config.switch_version) else { return Ok(()) };
+    let text = format!(
+        "version {number} was not activated, because the members' states differ in {}, and no node can be rolled back \
+         afterwards. Roll back the release that caused this, or run `raftify_cli repair ADDR --from NODE`, and check the \
+         result with `raftify_cli verify ADDR`. To activate it anyway, run `raftify_cli version set ADDR {number} --force`, \
+         or pass force=True to set_version",
+        difference.label
+    );
+    Err(refused(text).lasting())
+}
+
 /// The part of [`check_change`] that concerns the members.
 pub(crate) fn check_members(local: &Local, peers: &PeerTable, number: u32) -> Result<MachineVersion> {
     let of = |known: &[MachineVersion]| known.iter().find(|version| version.number == number).copied();
@@ -185,11 +202,11 @@ pub(crate) fn check_members(local: &Local, peers: &PeerTable, number: u32) -> Re
     })
 }
 
-/// The voters that are not known to support the active version.
-pub(crate) fn voters_without_version(local: &Local, peers: &PeerTable) -> Vec<NodeId> {
+/// The voters that are not known to support the active version, or whose state is invalid.
+pub(crate) fn held_back_voters(local: &Local, peers: &PeerTable) -> Vec<NodeId> {
     let in_force = local.cluster.machine_version();
     let serves = |id: &NodeId| peers.info(*id).is_some_and(|info| knows(&info.versions, &in_force));
-    local.cluster.voters.iter().copied().filter(|id| !serves(id)).collect()
+    local.cluster.voters.iter().copied().filter(|id| !serves(id) || peers.has_invalid_state(*id)).collect()
 }
 
 impl Program {
@@ -205,7 +222,32 @@ impl Program {
     }
 
     pub(crate) fn is_held_back(&self) -> bool {
+        self.lacks_version() || self.invalid_state.is_some()
+    }
+
+    pub(crate) fn lacks_version(&self) -> bool {
         self.held.is_some()
+    }
+
+    fn reason(&self) -> Option<&String> {
+        self.held.as_ref().or(self.invalid_state.as_ref())
+    }
+
+    /// Holds this node back for this reason, or ends that (S48, canary).
+    pub(crate) fn set_invalid_state(
+        &mut self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        requests: &mut Requests,
+        out: &mut Actions,
+        reason: Option<String>,
+    ) {
+        let before = std::mem::replace(&mut self.invalid_state, reason.clone());
+        let Some(reason) = reason.filter(|_| before.is_none()) else { return };
+        out.events.push(Event::HeldBack { version: local.cluster.machine_version().number, reason });
+        if let Some(error) = self.held_back(local) {
+            requests.end_calls_from(pipeline.next_to_apply(), &error);
+        }
     }
 
     /// The last index that the application can apply.
@@ -215,7 +257,7 @@ impl Program {
     }
 
     pub(crate) fn held_back_because(&self, local: &Local) -> Option<String> {
-        self.held.clone().or_else(|| {
+        self.reason().cloned().or_else(|| {
             let why = needs_switch(local).then(|| why_unknown(local, &local.cluster.machine_version()))?;
             Some(format!("{why}. Or start every member, and the cluster switches to this application's version"))
         })
@@ -223,7 +265,7 @@ impl Program {
 
     /// Returns the error for calls that need the state machine, if this node is held back.
     pub(crate) fn held_back(&self, local: &Local) -> Option<Error> {
-        let why = self.held.as_ref()?;
+        let why = self.reason()?;
         let text = format!(
             "node {} replicates and votes, but cannot serve requests: {why}; until then, use another member",
             local.id

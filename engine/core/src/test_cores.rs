@@ -52,6 +52,7 @@ pub fn log(snapshot: Option<SnapshotMeta>, cluster: (u64, ClusterState), last_in
             past: Default::default(),
             archive_position: 0,
             backoff: Default::default(),
+            releases: Default::default(),
         },
         hard_state: HardState { term: 2, vote: 0, commit: index },
         cluster: ClusterRecord { index, cluster },

@@ -10,11 +10,12 @@ use raftify_core::types::request::{Completion, Reply};
 use raftify_core::SnapshotFile;
 use raftify_core::{Error, ErrorCode};
 
-use super::draws::skewed;
+use super::draws::{mix, skewed};
 use super::event::Event;
 use super::integrity;
 use super::machine::{self, SWITCH_VERSION};
 use super::profile::Sabotage;
+use super::releases::HARMFUL;
 use super::units::{Place, SECOND};
 use super::world::World;
 
@@ -118,6 +119,9 @@ impl World {
                     }
                     integrity::check_lineage(&life.core, &life.machine, entry.index);
                     let position = life.machine.apply(entry.index, command);
+                    if host.release >= HARMFUL {
+                        life.machine.taint = mix(life.machine.taint, host.release);
+                    }
                     let lie = host.lie.as_mut().is_some_and(|lie| lie.strikes(entry.index));
                     self.oracle.applied(
                         id,

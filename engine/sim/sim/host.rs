@@ -88,6 +88,8 @@ pub struct Host {
     pub knew: BTreeSet<u32>,
     /// The newest library format that the installed release supports.
     pub format: u32,
+    /// The id of the application's release, or 0 (see `releases`).
+    pub release: u64,
     /// The latest repair for which the directory has a backup.
     pub saved_repair: u64,
     /// The index of the divergence that is recorded in the directory.
@@ -155,6 +157,7 @@ impl Host {
             program: Vec::new(),
             knew: BTreeSet::new(),
             format: 1,
+            release: 0,
             saved_repair: 0,
             diverged: None,
             suspect: None,

@@ -31,6 +31,7 @@ pub mod perform;
 pub mod process;
 pub mod profile;
 pub mod record;
+pub mod releases;
 pub mod replies;
 pub mod requests;
 pub mod run;

@@ -81,6 +81,7 @@ impl World {
         config.versions = host.known();
         config.switch_version = if host.program.contains(&SWITCH_VERSION) { SWITCH_VERSION } else { 0 };
         config.format = host.format;
+        config.code_id = host.release;
         config.priority = self.profile.priorities.get(id as usize - 1).copied().unwrap_or(0);
         config.code_changed_at = if self.profile.planned { u64::MAX } else { 0 };
         let requested = self.oracle.requested_formats.entry(id).or_default();
@@ -95,7 +96,7 @@ impl World {
         // In a run with upgrades, format 1 stands for a release without digests and repairs.
         config.repairs = host.format > 1 || self.profile.formats == 0;
         config.digest_version = u32::from(self.profile.digests && config.repairs);
-        config.verify_interval = std::time::Duration::from_millis(200);
+        config.verify_interval = self.verify_interval;
         let (clock, _) = self.clock(id);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let machine = host.kept.take().unwrap_or_default();
@@ -254,6 +255,7 @@ impl World {
         life.core.begin_turn(now, wall);
         life.core.expire();
         let voters = voters_of(&life.core);
+        let was_invalid = life.core.has_invalid_state();
         let actions = life.core.poll();
         let format = life.core.cluster().format().number;
         let positions = life.core.positions();
@@ -270,6 +272,9 @@ impl World {
         }
         if positions.leader == at.0 && !prepares {
             self.oracle.unprepared_terms.insert(positions.term);
+        }
+        if was_invalid && self.is_invalid(at.0) {
+            self.check_invalid_node(at.0, &actions);
         }
         self.carry_out(at, actions, voters);
         self.clients.told_ended(&told);

@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::time::Duration;
 
 use raftify_core::founding_digest;
 use raftify_core::types::cluster::{ClusterState, Uid};
@@ -60,6 +61,8 @@ pub struct World {
     pub turmoil: bool,
     /// Everything that came from outside.
     pub steps: Vec<Step>,
+    /// The setting of each later start.
+    pub verify_interval: Duration,
     pub told: bool,
     pub events: u64,
     /// A running hash of everything that happens. It is equal for equal seeds.
@@ -89,6 +92,7 @@ impl World {
             sessions: Sessions::default(),
             turmoil: true,
             steps: Vec::new(),
+            verify_interval: Duration::from_millis(200),
             told,
             events: 0,
             trace: mix(0, seed),
@@ -124,6 +128,7 @@ impl World {
             past: Default::default(),
             archive_position: 0,
             backoff: Default::default(),
+            releases: Default::default(),
         };
         let disk = Disk::new(Image::born(identity, &founding));
         let skew = self.profile.clock_skew;
@@ -132,7 +137,8 @@ impl World {
         let wall = rng.range(0, 10 * SECOND);
         self.addrs.insert(addr.clone(), id);
         let format = self.profile.config.format.max(self.oracle.newest_format);
-        self.hosts.insert(id, Host { format, ..Host::new(id, addr, founding, disk, rate, wall) });
+        let release = self.profile.config.code_id;
+        self.hosts.insert(id, Host { format, release, ..Host::new(id, addr, founding, disk, rate, wall) });
     }
 
     pub fn schedule(&mut self, at: u64, event: Event) {

@@ -15,6 +15,7 @@ use crate::cluster::{ClusterState, Uid};
 use crate::core::types::member_report::BackoffLevels;
 use crate::entry::{Entries, Entry, EntryContext};
 use crate::log_state::{ClusterRecord, Identity, SnapshotMeta};
+use crate::releases::ReleaseRecord;
 use crate::roll_call::Past;
 
 /// Highest format this version reads, and the one it writes.
@@ -160,6 +161,8 @@ struct IdentityBody {
     archive_position: u64,
     #[prost(message, optional, tag = "9")]
     backoff: Option<BackoffLevels>,
+    #[prost(message, optional, tag = "10")]
+    releases: Option<ReleaseRecord>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -340,6 +343,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
         went_back: identity.past.went_back.clone(),
         archive_position: identity.archive_position,
         backoff: Some(identity.backoff).filter(|levels| levels.revision > 0),
+        releases: Some(identity.releases.clone()).filter(|record| !record.order.is_empty()),
     };
     seal(&Meta::Identity.key(), &body)
 }
@@ -355,8 +359,9 @@ pub(crate) fn decode_identity(value: &[u8]) -> Result<Identity, Fault> {
     }
     let past = Past { starts: body.starts, went_back: body.went_back };
     let backoff = body.backoff.unwrap_or_default();
+    let releases = body.releases.unwrap_or_default();
     let IdentityBody { node_id, digest, cluster_id, archive_position, .. } = body;
-    Ok(Identity { node_id, directory, digest, cluster_id, incarnation, past, archive_position, backoff })
+    Ok(Identity { node_id, directory, digest, cluster_id, incarnation, past, archive_position, backoff, releases })
 }
 
 pub(crate) fn encode_cluster(record: &ClusterRecord) -> Vec<u8> {
@@ -574,6 +579,7 @@ mod tests {
             past: Past { starts: vec![3, u64::MAX], went_back: "told by node 2".into() },
             archive_position: 12,
             backoff: BackoffLevels { revision: 5, speed: 2, priority: 1, last_cause: 2 },
+            releases: ReleaseRecord { order: vec![4, 7], state_release: 7, ..ReleaseRecord::default() },
         };
         assert_eq!(decode_identity(&encode_identity(&identity)), Ok(identity.clone()));
         let fresh = Identity { incarnation: None, ..identity.clone() };

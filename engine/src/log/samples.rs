@@ -22,6 +22,7 @@ pub(super) fn identity(node_id: u64) -> Identity {
         past: Default::default(),
         archive_position: 0,
         backoff: Default::default(),
+        releases: Default::default(),
     }
 }
 

@@ -240,6 +240,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
             past: Default::default(),
             archive_position: 0,
             backoff: Default::default(),
+            releases: Default::default(),
         };
         let (hard_state, cluster, snapshot) = new_log(&founding);
         Ok(NewLog { identity, cluster, hard_state, snapshot })
@@ -443,6 +444,7 @@ mod tests {
                 past: Default::default(),
                 archive_position: 0,
                 backoff: Default::default(),
+                releases: Default::default(),
             },
             hard_state: HardState { term: 2, vote: 0, commit: 40 },
             cluster: ClusterRecord { index: 40, cluster: named.cluster.clone() },

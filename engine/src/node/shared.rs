@@ -53,6 +53,7 @@ impl NodeShared {
             switch_blocker: None,
             switch_check_index: None,
             other_code: Default::default(),
+            canary: None,
             verification: None,
             repair: None,
             release: None,

@@ -264,6 +264,7 @@ fn build(
             past: Default::default(),
             archive_position: 0,
             backoff: Default::default(),
+            releases: Default::default(),
         };
         Ok(NewLog {
             identity,

@@ -131,6 +131,13 @@ impl Source {
             );
             return Err(Error::storage(ErrorCode::StateDiverged, node, what).with_index(index));
         }
+        let releases = &small.identity.releases;
+        if releases.is_invalid() && snapshot.index > releases.since_index {
+            let what = "a new release made this node's state differ from the majority's, and its snapshot may contain \
+                 that state; recover from another directory. If none is left, first start that release here with \
+                 changed_code=\"report\"";
+            return Err(Error::storage(ErrorCode::StateDiverged, node, what));
+        }
         let noted = noted_applied(&outcome_files::Page::outcomes(&log_dir).read());
         let applied = named.index.max(noted);
         let start = token.numbering(small.last.max(known.resume_index), small.hard_state.term)?;

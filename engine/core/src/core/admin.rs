@@ -5,7 +5,7 @@ use prost::Message as _;
 use super::propose::Proposed;
 use super::settings::after_setting;
 use super::Core;
-use crate::machine_versions::refused;
+use crate::machine_versions::{check_no_alarm, refused};
 use crate::own_entries::Planned;
 use crate::repair::request::repair_rejected;
 use crate::requests::watches::Changed;
@@ -24,10 +24,16 @@ impl Core {
     /// On the leader, lets the command's feature check it, and appends its entry.
     pub(super) fn propose_admin(&mut self, command: AdminCommand, origin: Origin) -> Result<Proposed> {
         let planned = match command {
-            AdminCommand::SetVersion(_) | AdminCommand::Repair(_) if self.prepare.has_open_fragments() => {
+            AdminCommand::SetVersion(_) | AdminCommand::ForceVersion(_) | AdminCommand::Repair(_)
+                if self.prepare.has_open_fragments() =>
+            {
                 Planned::Later
             }
             AdminCommand::SetVersion(number) => {
+                check_no_alarm(&self.local, number)?;
+                self.program.plan_version(&self.local, &self.consensus, &self.peers, number)?
+            }
+            AdminCommand::ForceVersion(number) => {
                 self.program.plan_version(&self.local, &self.consensus, &self.peers, number)?
             }
             AdminCommand::SetQuota(bytes) => {

@@ -98,6 +98,7 @@ impl Core {
             EntryKind::CheckReport => {
                 if let Some(record) = self.checks.apply_check_report(&self.local, entry) {
                     self.change_cluster(index, |cluster| cluster.checks = Some(Box::new(record)));
+                    self.review_canary();
                 }
             }
             EntryKind::OpenSession if !self.local.cluster.sessions => {

@@ -28,6 +28,8 @@ impl Core {
 
     pub(super) fn follow_judgement(&mut self, judgement: Option<Judgement>) {
         let (index, reason) = match judgement {
+            // This node is held back already, and must keep voting (S48, canary).
+            Some(Judgement::Diverged { .. }) if self.local.has_invalid_state() => return,
             Some(Judgement::Diverged { index, reason }) => (index, reason),
             Some(Judgement::Cleared) => return self.clear_suspect(),
             None => return,

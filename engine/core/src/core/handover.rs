@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Core;
 use crate::clock::micros;
 use crate::compatibility::needs_switch;
-use crate::machine_versions::voters_without_version;
+use crate::machine_versions::held_back_voters;
 use crate::ranking::OwnFacts;
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskState;
@@ -89,11 +89,14 @@ impl Core {
         // The running command's temporary files may be what makes the leader short, and would do so on the next one too.
         let is_working = self.prepare.is_running_command() && self.disk.state() != DiskState::Paused;
         if let Some(unfit) = self.disk.unfit_successors().filter(|_| !is_working) {
-            // A voter without the version would hand leadership back.
-            obstacles.push((Reason::ShortDisk, [unfit, &voters_without_version(local, peers)].concat()));
+            // A voter that is held back would hand leadership back.
+            obstacles.push((Reason::ShortDisk, [unfit, &held_back_voters(local, peers)].concat()));
         }
-        if self.program.is_held_back() || needs_switch(local) {
-            obstacles.push((Reason::MissingVersion, voters_without_version(local, peers)));
+        if local.has_invalid_state() {
+            obstacles.push((Reason::InvalidState, held_back_voters(local, peers)));
+        }
+        if self.program.lacks_version() || needs_switch(local) {
+            obstacles.push((Reason::MissingVersion, held_back_voters(local, peers)));
         }
         // A leader that cannot save its backup applies nothing, so its clients would wait for ever.
         if local.cluster.repair.is_some() && self.repairs.failure.is_some() {

@@ -13,7 +13,9 @@ impl Core {
     /// The last index that may be passed to the state machine.
     pub(super) fn applicable(&self) -> u64 {
         let barrier = self.snapshots.repair_barrier(&self.local, &self.consensus, &self.pipeline);
-        self.local.core_applied.min(self.program.last_supported_index()).min(barrier.unwrap_or(u64::MAX))
+        let last_valid = self.local.has_invalid_state().then(|| self.pipeline.next_to_apply().saturating_sub(1));
+        let supported = self.local.core_applied.min(self.program.last_supported_index());
+        [barrier, last_valid].into_iter().flatten().fold(supported, u64::min)
     }
 
     pub(super) fn feed_machine(&mut self) {
@@ -57,7 +59,10 @@ impl Core {
             self.out.prune = Some(meta);
             self.out.prunes_fallback = self.snapshots.drops_fallback();
         }
-        let oldest = self.pipeline.oldest_snapshot_index();
+        let oldest = match self.local.has_invalid_state() {
+            true => self.local.core_applied,
+            false => self.pipeline.oldest_snapshot_index(),
+        };
         while self.local.cluster_history.get(1).is_some_and(|(index, _)| *index <= oldest) {
             self.local.cluster_history.pop_front();
         }
@@ -121,6 +126,7 @@ impl Core {
             MachineAnswer::Restored { id } => self.pipeline.finish_restore(id).map(|index| {
                 self.requests.state_changed(Changed::All);
                 self.divergence.restored();
+                self.review_canary();
                 if self.pipeline.suspect.is_some_and(|suspect| suspect <= index) {
                     // This state came from the other nodes, which have applied the suspect command.
                     self.clear_suspect();

@@ -2,6 +2,7 @@
 
 mod admin;
 mod admission;
+mod canary;
 mod cluster;
 mod committed;
 mod divergence;
@@ -35,6 +36,7 @@ use std::collections::BTreeMap;
 
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
+use crate::canary::Canary;
 use crate::consensus::Consensus;
 use crate::disk::Disk;
 use crate::divergence::compare::Divergence;
@@ -100,6 +102,7 @@ pub struct Core {
     pub(crate) divergence: Divergence,
     pub(crate) checks: Checks,
     pub(crate) repairs: Repairs,
+    pub(crate) canary: Canary,
     pub(crate) switch: Switch,
     pub(crate) announced_checks: AnnouncedChecks,
     pub(crate) snapshots: Snapshots,

@@ -1,6 +1,7 @@
 //! Builds this node's [`MemberReport`] from the state of the features, and receives the other members' reports.
 
 use super::Core;
+use crate::canary::release_report;
 use crate::compatibility::needs_switch;
 use crate::graceful_stop::{releases_members, GracefulStop};
 use crate::repair::pending_repair;
@@ -53,6 +54,7 @@ impl Core {
             delay: ranking.delays.delay(),
             traffic: Some(traffic),
             backoff: Some(ranking.backoff.levels()),
+            release: release_report(&self.local, &self.peers).map(Box::new),
             needs_entries: is_archived || self.requests.awaits_entries(),
             is_stopping: self.is_stopping(),
             archive_position: archive_position.index(),

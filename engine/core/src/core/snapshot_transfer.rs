@@ -50,8 +50,12 @@ impl Core {
         let needs_saving =
             replaces_state && self.local.config.repairs && repair_index <= self.consensus.snapshot_index();
         let mut known = cluster.into_iter().chain([&*self.local.cluster]);
-        let differs = alarm.is_some() || known.any(|cluster| may_differ(cluster, repair_index, [self.local.id, from]));
-        let state_index = self.pipeline.snapshot_index_within(self.local.core_applied);
+        let is_invalid = self.local.has_invalid_state();
+        let differs = is_invalid
+            || alarm.is_some()
+            || known.any(|cluster| may_differ(cluster, repair_index, [self.local.id, from]));
+        let last_applied = if is_invalid { self.applicable() } else { self.local.core_applied };
+        let state_index = self.pipeline.snapshot_index_within(last_applied);
         if needs_saving && differs && !self.snapshots.catch_up.admits(from, index, state_index) {
             return Err("it first saves its state as a backup, because the members' states differ".into());
         }
@@ -59,23 +63,21 @@ impl Core {
     }
 
     fn accepts_repair_snapshot(&self, from: NodeId, index: u64) -> Result<(), String> {
-        if self.local.failed.is_some()
-            || !self.peers.listens_to(&self.local, &self.consensus, from)
-            || !self.snapshots.awaits_repair_snapshot(&self.local, &self.consensus, &self.pipeline, &self.repairs)
-        {
+        let Core { local, consensus, peers, pipeline, snapshots, repairs, .. } = self;
+        let lowest = match snapshots.awaits_repair_snapshot(local, consensus, pipeline, repairs) {
+            true => Some(local.cluster.repair_index()),
+            false => self.healing_index_from(from),
+        };
+        let Some(lowest) = lowest.filter(|_| local.failed.is_none() && peers.listens_to(local, consensus, from)) else {
             return Err("it is not waiting for the snapshot of a repair".into());
-        }
-        match (self.local.cluster.repair_index()..=self.local.core_applied).contains(&index) {
+        };
+        match (lowest..=local.core_applied).contains(&index) {
             true => Ok(()),
-            false => Err(format!(
-                "it needs a snapshot between index {} and {}",
-                self.local.cluster.repair_index(),
-                self.local.core_applied
-            )),
+            false => Err(format!("it needs a snapshot between index {lowest} and {}", local.core_applied)),
         }
     }
 
-    /// Records the snapshot of a repair in the log. Its file is already verified, synced and in place (S6,
+    /// Records the snapshot of a repair or a healing in the log. Its file is already verified, synced and in place (S6,
     /// snapshot before log). The state machine restores it once that write is durable.
     pub fn receive_repair_snapshot(&mut self, from: NodeId, meta: SnapshotMeta, sessions: &[u8]) {
         self.peers.note_heard_from(&self.local, from);
@@ -87,6 +89,7 @@ impl Core {
         }
         match Sessions::decode(sessions, self.local.config.max_sessions, meta.index) {
             Ok(sessions) => {
+                self.canary.received_index = self.local.has_invalid_state().then_some(meta.index);
                 self.snapshots.record_repair(&self.local, &self.consensus, &mut self.writes, meta, sessions)
             }
             Err(reason) => {
@@ -156,6 +159,7 @@ impl Core {
         self.log_time.observe(meta.cluster.time_us, self.local.now);
         self.local.cluster_history.clear();
         self.pipeline.overtake();
+        self.canary.received_index = None;
         self.set_cluster(meta.index, meta.cluster.clone());
         self.roll_calls.overwritten_from(0);
         self.program.overwritten_from(0);

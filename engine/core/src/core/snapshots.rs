@@ -45,10 +45,11 @@ impl Core {
         if !self.snapshots.is_idle() {
             return;
         }
-        let is_machine_waiting = self.pipeline.queued() == self.applicable() && !self.program.is_held_back();
+        let is_machine_waiting = self.pipeline.queued() == self.applicable() && !self.program.lacks_version();
         let Core { local, consensus, pipeline, snapshots, repairs, requests, writes, out, .. } = self;
         if !snapshots.snapshot_for_repair(local, consensus, pipeline, repairs, out, is_machine_waiting)
             && pipeline.suspect.is_none()
+            && !local.has_invalid_state()
         {
             if self.backup_wanted.is_none() || snapshots.is_urgent(local, consensus) {
                 snapshots.compact_on_request(local, consensus, pipeline, writes);

@@ -10,6 +10,7 @@ use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::session_notes::SessionNotes;
 use crate::apply::sessions::Sessions;
+use crate::canary::{record_start, Canary};
 use crate::clock::Micros;
 use crate::compatibility::check_own_format;
 use crate::consensus::election_timer::ElectionTimer;
@@ -179,7 +180,8 @@ impl Core {
         let (window, notes) = (config.outcomes_window.max(1), DigestNotes::decode(&options.digest_notes));
         let mut pipeline =
             ApplyPipeline::new(snapshot, log.first_index, machine_applied, sessions, may_use_sessions, window, &notes);
-        options.diverged_at.map_or(Ok(()), |index| {
+        // An invalid state is replaced before it is used (S48, canary).
+        options.diverged_at.filter(|_| !log.identity.releases.is_invalid()).map_or(Ok(()), |index| {
             restart::may_restart(index, (pipeline.applied(), pipeline.is_durable()), snapshot_index)
         })?;
         // A snapshot that covers the suspect command clears the suspicion: it was either taken after the
@@ -235,6 +237,7 @@ impl Core {
             divergence: Divergence::new(start),
             checks: Checks::new(commit_index),
             repairs: Default::default(),
+            canary: Canary::new(log.last_index),
             switch: Default::default(),
             peers: PeerTable::new(founding),
             are_reports_due: false,
@@ -261,6 +264,8 @@ impl Core {
         core.program.check_support(&core.local, &core.pipeline, &mut core.requests, &mut core.out);
         core.checks.announce(&core.local, &mut core.out, &ClusterState::default(), log.cluster.index);
         core.repairs.announce(&core.local, &core.consensus, &mut core.out);
+        core.store_releases(record_start(&core.local, &core.consensus));
+        core.review_canary();
         Ok(core)
     }
 }

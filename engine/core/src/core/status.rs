@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use raft::StateRole;
 
 use super::Core;
+use crate::canary::canary_status;
 use crate::compatibility::{switch_blocker, switch_check_index};
 use crate::consensus::Consensus;
 use crate::library_format::format_status;
@@ -154,6 +155,7 @@ impl Core {
             switch_blocker: switch_blocker(&self.local).cloned(),
             switch_check_index: switch_check_index(&self.local),
             other_code: other_code(&self.local, &self.peers),
+            canary: canary_status(&self.local),
             verification: self.checks.status(&self.local, &self.consensus, &self.peers, replaced),
             repair: self.repairs.status(&self.local, &self.consensus, &self.peers, &self.pipeline),
             release: Some(RELEASE.to_owned()),

@@ -115,6 +115,9 @@ impl Core {
                 };
                 self.requests.answer(token, result);
             }
+            Request::Snapshot if self.local.has_invalid_state() => {
+                self.requests.answer(token, self.program.held_back(&self.local).map_or(Ok(Reply::Done), Err));
+            }
             Request::Snapshot => {
                 self.snapshots.ask(self.requests.next_number());
                 self.requests.accept(&self.local, token, Operation::Snapshot, timeout);

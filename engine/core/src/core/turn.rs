@@ -80,6 +80,8 @@ impl Core {
         self.divergence.write_notes(&self.pipeline, &mut self.out);
         self.roll_calls.schedule_check();
         self.tick_versions();
+        self.review_canary();
+        self.tick_healing();
         self.tick_repair();
         self.tick_switch();
         self.drive_checks();

@@ -50,7 +50,7 @@ impl Core {
             && next != self.local.config.switch_version
             && self.local.config.versions.iter().any(|version| version.number == next);
         if wants && self.program.proposed != (term, next) && self.takes_proposals() {
-            // No need to report a rejection: the status shows which members lack the version.
+            // No need to report a rejection: the status shows the alarm, and which members lack the version.
             if let Ok(Proposed::At(..)) =
                 self.propose_admin(AdminCommand::SetVersion(next), self.local.origin(u64::MAX))
             {

@@ -1,6 +1,7 @@
 //! Drives the comparison of states (S25, state digests), and the repair of a difference (S26, repair).
 
 use super::Core;
+use crate::canary::awaiting_comparison;
 use crate::repair::{finished_repair, send_notice};
 use crate::types::cluster::NodeId;
 use crate::types::verification::{RepairNotice, SliceDigest};
@@ -55,6 +56,7 @@ impl Core {
         let mut entries = self.own_entries();
         let availability =
             |id| available_start(&self.local, &self.consensus, &self.peers, &self.pipeline, &self.repairs, id);
+        self.checks.set_canaries(&self.local, &awaiting_comparison(&self.local, &self.peers), &availability);
         self.checks.advance_pass(&self.local, &self.consensus, is_ready, &availability, &mut entries);
         self.append_own(entries);
     }
@@ -81,8 +83,11 @@ impl Core {
         self.repairs.note_finished(from, notice.finished);
         let finished = finished_repair(&self.consensus, &self.pipeline);
         if notice.asks {
-            let answer = RepairNotice { finished, asks: false, wants: 0 };
+            let answer = RepairNotice { finished, ..RepairNotice::default() };
             send_notice(&self.local, &self.consensus, &self.peers, &mut self.out, from, answer);
+        }
+        if notice.wants_index != 0 {
+            self.donate_snapshot(from, notice.wants_index);
         }
         if notice.wants != 0 && notice.wants == finished {
             self.snapshots.send_repair_snapshot(&self.local, &self.consensus, &mut self.out, from);

@@ -618,6 +618,7 @@ mod tests {
             past: Default::default(),
             archive_position: 0,
             backoff: Default::default(),
+            releases: Default::default(),
         };
         let state = LogState {
             identity,

@@ -47,6 +47,7 @@ fn joining_within(timeout: Timeout) -> Core {
         past: Default::default(),
         archive_position: 0,
         backoff: Default::default(),
+        releases: Default::default(),
     };
     let mut core = Core::new(CoreOptions { initial: BTreeMap::new(), ..options(log) }).unwrap();
     core.become_member(JOIN, &ticket(), timeout);

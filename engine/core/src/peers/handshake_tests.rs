@@ -40,6 +40,7 @@ fn joined(known_digest: u64) -> Core {
         past: Default::default(),
         archive_position: 0,
         backoff: Default::default(),
+        releases: Default::default(),
     };
     Core::new(CoreOptions { initial: BTreeMap::new(), ..options(log) }).unwrap()
 }

@@ -9,6 +9,7 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::types::cluster::NodeId;
 use crate::types::member_report::MemberReport;
+use crate::types::releases::ReleaseReport;
 
 /// The number of entries that a member's log may lack while it counts as caught up.
 const MAX_MISSING_ENTRIES: u64 = 1000;
@@ -43,6 +44,15 @@ impl PeerTable {
         self.reports.received.get(&id).filter(|report| report.start == start)
     }
 
+    pub(crate) fn release(&self, id: NodeId) -> Option<&ReleaseReport> {
+        self.report(id)?.release.as_deref()
+    }
+
+    /// Whether a member is known to be held back as a canary (S48, canary).
+    pub(crate) fn has_invalid_state(&self, id: NodeId) -> bool {
+        self.release(id).is_some_and(|it| it.is_invalid)
+    }
+
     pub(crate) fn receive_report(&mut self, local: &Local, from: NodeId, report: MemberReport) {
         let is_outdated = |known: &MemberReport| known.start == report.start && known.sequence >= report.sequence;
         let is_of_other_start = self.is_connected(from) && self.report(from).is_some_and(|it| it.start != report.start);
@@ -75,7 +85,7 @@ impl PeerTable {
         };
         let is_news = |last: &MemberReport| match to == consensus.leader_id() {
             true => *last != report,
-            false => for_all(last) != for_all(&report),
+            false => for_all(last) != for_all(&report) || last.release != report.release,
         };
         let is_due = self.reports.sent.get(&to).is_none_or(|(last, at)| is_news(last) || !local.is_recent(*at));
         // The leader must also learn that only the connection for heartbeats is up.

@@ -148,7 +148,9 @@ impl Repairs {
         repair: Repair,
     ) -> Option<NodeId> {
         let able = local.cluster.member_ids().filter(|id| {
-            self.has_finished(local, consensus, pipeline, *id) && peers.reachable_start(local, consensus, *id).is_some()
+            self.has_finished(local, consensus, pipeline, *id)
+                && peers.reachable_start(local, consensus, *id).is_some()
+                && !peers.has_invalid_state(*id)
         });
         able.min_by_key(|id| *id != repair.source)
     }
@@ -183,7 +185,8 @@ impl Repairs {
         for peer in local.cluster.member_ids() {
             if Some(peer) == donor || !self.has_finished(local, consensus, pipeline, peer) {
                 let wants = if Some(peer) == donor { local.cluster.repair_index() } else { 0 };
-                let notice = RepairNotice { finished: finished_repair(consensus, pipeline), asks: true, wants };
+                let finished = finished_repair(consensus, pipeline);
+                let notice = RepairNotice { finished, asks: true, wants, wants_index: 0 };
                 send_notice(local, consensus, peers, out, peer, notice);
             }
         }

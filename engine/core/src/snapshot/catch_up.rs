@@ -40,9 +40,17 @@ impl CatchUpBackups {
     /// Whether the state at `applied` is saved, so that the snapshot at `index` may replace it. If not, a backup
     /// becomes due.
     pub(crate) fn admits(&mut self, from: NodeId, index: u64, applied: u64) -> bool {
-        let saved = self.replaced.iter().any(|state| state.index >= applied);
+        let saved = self.has_saved(applied);
         self.offer = (!saved).then_some((from, index));
         saved
+    }
+
+    pub(crate) fn has_saved(&self, applied: u64) -> bool {
+        self.replaced.iter().any(|state| state.index >= applied)
+    }
+
+    pub(crate) fn forget_offer(&mut self) {
+        (self.offer, self.failure) = (None, None);
     }
 
     /// The sender of the snapshot that waits for a backup, unless the log has reached that snapshot meanwhile.
@@ -51,7 +59,7 @@ impl CatchUpBackups {
     }
 
     pub(crate) fn saved(&mut self, state: ReplacedState) {
-        (self.offer, self.failure) = (None, None);
+        self.forget_offer();
         self.replaced.push(state);
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::catch_up::may_differ;
 use super::disk::takes_snapshots;
 use crate::apply::pipeline::ApplyPipeline;
+use crate::canary::is_canary_for;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
@@ -74,6 +75,8 @@ impl CheaperCatchUp {
         // A state that may be the right one is not replaced without need (S33, catch-up backups).
         let is_disputed = may_differ(&local.cluster, local.cluster.repair_index(), [local.id, peer])
             || pending_repair(local, consensus).is_some()
+            || is_canary_for(local, peers, peer)
+            || local.has_invalid_state()
             || pipeline.suspect.is_some();
         if wants_log || is_disputed || self.tried.contains(&peer) {
             return;

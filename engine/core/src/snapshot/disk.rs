@@ -68,7 +68,7 @@ impl Snapshots {
         SnapshotWork {
             is_running: self.is_storing(),
             is_automatic,
-            may_begin: is_automatic && entries > 0 && pipeline.suspect.is_none(),
+            may_begin: is_automatic && entries > 0 && pipeline.suspect.is_none() && !local.has_invalid_state(),
             is_backing_off: local.now < self.not_before,
             has_failed: self.last_failure.is_some(),
             log_bytes: entry_bytes(entries, self.bytes_since.saturating_sub(pipeline.staged_bytes())),

@@ -38,7 +38,8 @@ pub(crate) fn backup_file(local: &Local, reason: BackupFor, index: u64) -> PathB
 }
 
 fn transfer_purpose(local: &Local, requested: bool) -> Option<TransferPurpose> {
-    local.cluster.repair.map(|repair| TransferPurpose { repair_index: repair.index, requested, alarm: None })
+    let repair_index = local.cluster.repair_index();
+    (requested || repair_index != 0).then_some(TransferPurpose { repair_index, requested, alarm: None })
 }
 
 impl Snapshots {
@@ -161,6 +162,9 @@ impl Snapshots {
     /// Sends a peer the snapshot that it has asked for. A leader leaves a peer to raft until the peer's log has reached
     /// the snapshot. The peer would reject it, and those attempts would keep raft's own snapshot from being sent.
     pub(crate) fn send_repair_snapshot(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, to: NodeId) {
+        if local.has_invalid_state() {
+            return;
+        }
         let busy = self.sending.contains_key(&to) || self.retries.is_pausing(to);
         let is_behind = |index| consensus.is_leader() && consensus.match_index(to) < index;
         if let Some(meta) = consensus.snapshot().filter(|meta| !busy && !is_behind(meta.index)) {

@@ -13,7 +13,9 @@ use crate::apply::sessions::Sessions;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
+use crate::requests::Requests;
 use crate::types::cluster::NodeId;
+use crate::types::error::Error;
 use crate::types::log_state::SnapshotMeta;
 use crate::types::status::Event;
 
@@ -60,6 +62,15 @@ impl Snapshots {
         }
     }
 
+    /// Ends the transfers and the requests for a snapshot, because the state has turned out to be invalid (S48, canary).
+    pub(crate) fn cancel_requests_and_sends(&mut self, requests: &mut Requests, out: &mut Actions, error: &Error) {
+        out.cancel_sends.extend(self.sending.keys());
+        let running = self.making.iter_mut().flat_map(|making| making.asked.drain(..));
+        for request in self.asked.drain(..).chain(self.naming.drain(..)).chain(running) {
+            requests.complete(request, Err(error.clone()));
+        }
+    }
+
     /// Sends a peer this node's snapshot, because raft wants the peer to have it instead of
     /// entries.
     pub(crate) fn send_snapshot(
@@ -79,7 +90,8 @@ impl Snapshots {
             return;
         }
         let index = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref()).map_or(0, |m| m.index);
-        match consensus.snapshot().filter(|meta| meta.index == index && peers.listens_to(local, consensus, to)) {
+        let may_send = peers.listens_to(local, consensus, to) && !local.has_invalid_state();
+        match consensus.snapshot().filter(|meta| meta.index == index && may_send) {
             Some(meta) => {
                 self.sending.insert(to, index);
                 let purpose = self.catch_up_purpose(local, consensus, to, index);

@@ -278,6 +278,12 @@ settings! {
     /// The last index that different code may have applied. Peers get these entries as a snapshot, if there is
     /// one.
     code_changed_at: u64 = 0, number;
+    /// Identifies the application's release, or is 0 (S48, canary).
+    code_id: u64 = 0, number;
+    /// A sentence that names the edits since the node's previous release, for the error of a canary.
+    code_edits: String = String::new(), code;
+    /// Whether the node is held back if its state differs from that of a majority on an earlier release.
+    canary: bool = false, boolean;
     /// What the application has found out about changed code, for the status: an error, and a notice.
     code_error: Option<String> = None, code_text;
     code_notice: Option<String> = None, code_text;

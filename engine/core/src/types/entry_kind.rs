@@ -6,7 +6,7 @@ use prost::Message as _;
 use super::cluster::NodeId;
 
 use super::error::Committed;
-use super::machine_version::MachineVersion;
+use super::machine_version::VersionRequest;
 
 /// The purpose of a normal entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,6 +187,8 @@ pub enum AdminCommand {
     /// Activates this state machine version. The reply comes once this node's state machine has switched to
     /// it (S22, versions).
     SetVersion(u32),
+    /// Like `SetVersion`, even if the members' states differ.
+    ForceVersion(u32),
     /// Sets the cluster's state quota, in bytes. 0 returns to the members' own settings (S28, state quota).
     SetQuota(u64),
     /// Starts a full comparison of the members' states. The reply is the index of the request's entry; the
@@ -202,6 +204,7 @@ impl AdminCommand {
     pub fn describe(self) -> (&'static str, Option<String>) {
         match self {
             Self::SetVersion(version) => ("set the version", Some(format!("to {version}"))),
+            Self::ForceVersion(version) => ("force the version", Some(format!("to {version}"))),
             Self::SetQuota(bytes) => ("set the quota", Some(format!("to {bytes} bytes"))),
             Self::Verify => ("verify the state", None),
             Self::Repair(id) => ("repair the state", Some(format!("from node {id}"))),
@@ -211,8 +214,9 @@ impl AdminCommand {
     /// The form in which a forward carries it.
     pub(crate) fn encode(self) -> (EntryKind, Bytes) {
         let (kind, data) = match self {
-            Self::SetVersion(number) => {
-                (EntryKind::SetVersion, MachineVersion { number, ..MachineVersion::FIRST }.encode_to_vec())
+            Self::SetVersion(number) | Self::ForceVersion(number) => {
+                let is_forced = matches!(self, Self::ForceVersion(_));
+                (EntryKind::SetVersion, VersionRequest { number, is_forced }.encode_to_vec())
             }
             Self::SetQuota(bytes) => (EntryKind::SetQuota, bytes.to_le_bytes().to_vec()),
             Self::Verify => (EntryKind::Verify, Vec::new()),
@@ -224,7 +228,10 @@ impl AdminCommand {
     /// `None` if proposals of this kind are not admin commands.
     pub(crate) fn decode(kind: EntryKind, data: &[u8]) -> Option<Self> {
         Some(match kind {
-            EntryKind::SetVersion => Self::SetVersion(MachineVersion::decode(data).map_or(0, |version| version.number)),
+            EntryKind::SetVersion => match VersionRequest::decode(data).unwrap_or_default() {
+                VersionRequest { number, is_forced: true } => Self::ForceVersion(number),
+                VersionRequest { number, is_forced: false } => Self::SetVersion(number),
+            },
             EntryKind::SetQuota => Self::SetQuota(number_of(data)),
             EntryKind::Verify => Self::Verify,
             EntryKind::Repair => Self::Repair(number_of(data)),
@@ -234,7 +241,7 @@ impl AdminCommand {
 
     /// Whether its reply waits for this node's state machine.
     pub(crate) fn needs_machine(self) -> bool {
-        matches!(self, Self::SetVersion(_))
+        matches!(self, Self::SetVersion(_) | Self::ForceVersion(_))
     }
 
     /// Whether the leader may drop it without an answer, as it does if the source of a repair does not catch up.
@@ -245,7 +252,7 @@ impl AdminCommand {
     /// Its name in a timeout error.
     pub(crate) fn noun(self) -> &'static str {
         match self {
-            Self::SetVersion(_) | Self::SetQuota(_) => "the change",
+            Self::SetVersion(_) | Self::ForceVersion(_) | Self::SetQuota(_) => "the change",
             Self::Verify => "the request to verify",
             Self::Repair(_) => "the repair",
         }
@@ -254,7 +261,7 @@ impl AdminCommand {
     /// Explains a timeout with this outcome, if the general explanation does not fit.
     pub(crate) fn why_late(self, committed: Committed) -> Option<&'static str> {
         match (self, committed) {
-            (Self::SetVersion(_), Committed::Yes) => {
+            (Self::SetVersion(_) | Self::ForceVersion(_), Committed::Yes) => {
                 Some("it is active, but this node's state machine has not reached it yet")
             }
             (Self::Repair(_), Committed::Unknown) => {

@@ -18,6 +18,7 @@ pub enum Reason {
     NoProgress(Direction),
     ShortDisk,
     MissingVersion,
+    InvalidState,
     FailedRepair,
     /// The application has accepted no work for this long.
     HungApplication(Micros),
@@ -55,6 +56,7 @@ impl fmt::Display for Reason {
             }
             Reason::ShortDisk => write!(f, "this node has less disk space than the others"),
             Reason::MissingVersion => write!(f, "this node's application lacks the active version"),
+            Reason::InvalidState => write!(f, "this node's state is invalid"),
             Reason::FailedRepair => write!(f, "this node cannot finish the repair"),
             Reason::HungApplication(wait) => write!(
                 f,

@@ -8,6 +8,7 @@ use raft::eraftpb::HardState;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::member_report::BackoffLevels;
+use crate::types::releases::ReleaseRecord;
 use crate::types::roll_call::Past;
 
 /// The index of the bootstrap snapshot. A new cluster's log starts after it, so a node that joins later
@@ -34,6 +35,8 @@ pub struct Identity {
     pub archive_position: u64,
     /// The cluster's backoff for handovers (S42, choice of leader).
     pub backoff: BackoffLevels,
+    /// The application's releases, and whether one has made the state invalid (S48, canary).
+    pub releases: ReleaseRecord,
 }
 
 /// The description of a snapshot. The log continues right after its index.
@@ -136,9 +139,11 @@ impl LogState {
 
     /// Whether this older snapshot can substitute for the one that the log references (S6, snapshot before
     /// log). It can if the log continues from it without a gap, so that together they hold everything.
+    /// A snapshot from before this node was healed may be invalid (S48, canary).
     pub fn goes_on_from(&self, older: &SnapshotMeta) -> bool {
         self.snapshot.as_ref().is_some_and(|named| {
             older.index < named.index
+                && older.index >= self.identity.releases.healed_index
                 && self.term(older.index) == Some(older.term)
                 && older.cluster.incarnation() == named.cluster.incarnation()
         })

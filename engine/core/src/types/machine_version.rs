@@ -13,6 +13,15 @@ pub const FRAGMENT_FORMAT: u32 = 3;
 /// The first library format that permits the switch.
 pub const SWITCH_FORMAT: u32 = 3;
 
+/// A forwarded request to activate a version. Releases up to 0.6.0 send and read it as a [`MachineVersion`].
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct VersionRequest {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(bool, tag = "10")]
+    pub is_forced: bool,
+}
+
 /// A version of the state machine, or a library format (S24, library format).
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct MachineVersion {

@@ -1,5 +1,7 @@
 //! What a member regularly tells the others about itself. Releases up to 0.5.0 neither send nor read it.
 
+use crate::types::releases::ReleaseReport;
+
 /// The input for a graceful stop (S41), for the choice of leader (S42) and for the cheaper catch-up (S43).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct MemberReport {
@@ -46,6 +48,9 @@ pub struct MemberReport {
     pub traffic: Option<TrafficReport>,
     #[prost(message, optional, tag = "22")]
     pub backoff: Option<BackoffLevels>,
+    /// Absent if the application's release has no id (S48, canary).
+    #[prost(message, optional, boxed, tag = "40")]
+    pub release: Option<Box<ReleaseReport>>,
 }
 
 /// How long a member's work has waited in the last seconds.

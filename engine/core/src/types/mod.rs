@@ -28,6 +28,7 @@ pub mod query_line;
 pub mod query_turns;
 pub mod raft_message;
 pub(crate) mod rejection;
+pub mod releases;
 pub mod request;
 pub mod roll_call;
 pub mod shared_buffer;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskStatus;
+use crate::types::releases::CanaryStatus;
 use crate::types::verification::{Difference, RepairStatus, ReplacedState, VerificationStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -102,6 +103,9 @@ pub struct Status {
     /// The code fingerprints of the connected members whose fingerprint differs from this node's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_code: BTreeMap<NodeId, String>,
+    /// Set while this node is held back because its state is invalid (S48, canary).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<CanaryStatus>,
     /// The comparison of the members' states. `None` if no member is known to compute digests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verification: Option<VerificationStatus>,
@@ -299,8 +303,8 @@ pub enum Event {
         index: u64,
         version: u32,
     },
-    /// The application does not support this state machine version. The node still stores entries and votes,
-    /// but stops applying them (S22, versions).
+    /// The application does not support this state machine version (S22, versions), or the state is invalid (S48,
+    /// canary). The node still stores entries and votes, but stops applying them.
     HeldBack {
         version: u32,
         reason: String,

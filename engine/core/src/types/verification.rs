@@ -183,6 +183,9 @@ pub struct RepairNotice {
     /// The index of the repair for which the sender wants the receiver's snapshot; 0 if it wants none.
     #[prost(uint64, tag = "3")]
     pub wants: u64,
+    /// If not 0, the sender wants a snapshot at or above this index, to replace its invalid state (S48, canary).
+    #[prost(uint64, tag = "4")]
+    pub wants_index: u64,
 }
 
 /// How a snapshot transfer relates to repairs and alarms.
@@ -192,7 +195,8 @@ pub struct TransferPurpose {
     /// above the receiver's snapshot instead. Release 0.2.0 takes that for a repair, and so saves a backup too.
     #[prost(uint64, tag = "1")]
     pub repair_index: u64,
-    /// Whether the receiver asked for the snapshot to finish that repair. Raft takes no part in such a transfer.
+    /// Whether the receiver asked for the snapshot to finish that repair, or to heal (S48, canary). Raft takes no
+    /// part in such a transfer.
     #[prost(bool, tag = "2")]
     pub requested: bool,
     /// Set if the sender's state may differ from the receiver's (S33, catch-up backups).

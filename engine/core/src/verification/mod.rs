@@ -9,6 +9,7 @@
 //! ```
 
 pub(crate) mod compare;
+mod pace;
 pub(crate) mod pass;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ use crate::types::verification::{
     CheckRecord, Difference, PassProgress, ReplacedState, Slice, SliceDigest, VerificationStatus,
 };
 use compare::MAX_DIFFERENCES;
+use pace::Pace;
 use pass::Schedule;
 
 /// A slice that this node has yet to hash.
@@ -56,6 +58,7 @@ pub(crate) struct Checks {
     /// The number of differences reported as events since the alarm was raised.
     announced: usize,
     schedule: Schedule,
+    pace: Pace,
 }
 
 fn differences(cluster: &ClusterState) -> &[Difference] {

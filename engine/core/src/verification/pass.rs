@@ -9,7 +9,7 @@ use raft::ProgressState;
 use super::compare::{first_difference, merged, printable, MAX_DIFFERENCES};
 use super::{differences, Checks};
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::{micros, Micros};
+use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::own_entries::OwnEntries;
@@ -19,8 +19,6 @@ use crate::types::cluster::NodeId;
 use crate::types::entry_kind::EntryKind;
 use crate::types::verification::{CheckRecord, Difference, DigestPart, PassResult, Slice, SliceDigest};
 
-/// The rest after a slice, as a multiple of its cost. Background checks then take 1.7% of a node's time.
-const REST_FACTOR: u64 = 60;
 /// The assumed cost of a slice's log entry and messages.
 const ENTRY_COST_US: Micros = 300;
 /// Unused time that may be spent later, so that a small state is checked without a rest.
@@ -158,6 +156,7 @@ pub(crate) fn available_start(
         None => Err("it was removed"),
         Some(progress) if progress.state == ProgressState::Snapshot => Err("it is receiving a snapshot"),
         Some(_) if !repairs.has_finished(local, consensus, pipeline, id) => Err("it has not finished the repair"),
+        Some(_) if peers.has_invalid_state(id) => Err("it is held back, because its state is invalid"),
         Some(_) => Ok(start),
     }
 }
@@ -174,6 +173,17 @@ impl Checks {
     /// Drops the running pass, because a repair replaces the states that it compares.
     pub(crate) fn cancel_pass(&mut self) {
         (self.schedule.pass, self.running, self.due) = (None, None, None);
+    }
+
+    /// Sets the members that want prompt passes. A new one waits neither for a rest, nor for a background pass that
+    /// has left it out (S48, canary).
+    pub(crate) fn set_canaries(&mut self, local: &Local, canaries: &[NodeId], availability: Availability<'_>) {
+        let starts = || canaries.iter().filter_map(|id| Some((*id, availability(*id).ok()?)));
+        if self.pace.update(local, starts()) {
+            let lacks_one = |pass: &Pass| starts().any(|(id, start)| pass.starts.get(&id) != Some(&start));
+            self.schedule.pass.take_if(|pass| pass.requested_index == 0 && lacks_one(pass));
+            self.schedule.rested_at = 0;
+        }
     }
 
     /// Returns whether the digest is that of the awaited slice.
@@ -239,7 +249,7 @@ impl Checks {
             }
         }
         let schedule = &self.schedule;
-        let interval = micros(local.config.verify_interval);
+        let interval = self.pace.interval(local);
         let is_time = interval > 0 && local.now >= schedule.began_at.saturating_add(interval).max(schedule.rested_at);
         let changed = self.changed_index > schedule.covered_index
             || pass.starts.iter().any(|(id, start)| schedule.checked.get(id) != Some(start));
@@ -274,7 +284,7 @@ impl Checks {
         let schedule = &mut self.schedule;
         if pass.requested_index == 0 {
             let cost = awaited.digests.values().map(|digest| digest.cost_us).max().unwrap_or(0);
-            let rest = cost.saturating_add(ENTRY_COST_US).saturating_mul(REST_FACTOR).min(MAX_REST_US);
+            let rest = self.pace.rest(cost.saturating_add(ENTRY_COST_US), schedule.began_at).min(MAX_REST_US);
             schedule.rested_at = schedule.rested_at.max(local.now.saturating_sub(BURST_US)).saturating_add(rest);
         }
         pass.evaluate(local.id, awaited, differences(&local.cluster));

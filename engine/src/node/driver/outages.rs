@@ -263,6 +263,7 @@ mod tests {
             switch_blocker: None,
             switch_check_index: None,
             other_code: Default::default(),
+            canary: None,
             verification: None,
             repair: None,
             release: None,

@@ -170,7 +170,11 @@ impl Driver {
         let level = match handover.reason {
             Reason::Priority | Reason::InheritedBacklog => slog::Level::Info,
             // These problems have their own messages.
-            Reason::HungDisk | Reason::ShortDisk | Reason::MissingVersion | Reason::FailedRepair => slog::Level::Info,
+            Reason::HungDisk
+            | Reason::ShortDisk
+            | Reason::MissingVersion
+            | Reason::InvalidState
+            | Reason::FailedRepair => slog::Level::Info,
             _ => slog::Level::Warning,
         };
         self.log(level, "raft", || handover.to_string());

@@ -32,7 +32,7 @@ pub(in crate::transport) struct CallWire {
     timeout_ms: Option<u64>,
     #[prost(
         oneof = "RequestWire",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 31, 32"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 31, 32, 33"
     )]
     request: Option<RequestWire>,
 }
@@ -83,6 +83,9 @@ enum RequestWire {
     SetQuota(u64),
     #[prost(message, tag = "32")]
     AcknowledgeReplacedStates(()),
+    /// The state machine version to activate, even if the members' states differ.
+    #[prost(uint32, tag = "33")]
+    ForceVersion(u32),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -423,6 +426,7 @@ fn request_to_wire(request: &Request) -> RequestWire {
             format: *format,
         }),
         Request::Admin(AdminCommand::SetVersion(number)) => RequestWire::SetVersion(*number),
+        Request::Admin(AdminCommand::ForceVersion(number)) => RequestWire::ForceVersion(*number),
         Request::Admin(AdminCommand::SetQuota(bytes)) => RequestWire::SetQuota(*bytes),
         Request::ChangeMembers(changes) => {
             RequestWire::ChangeMembers(ChangesWire { changes: changes.iter().map(change_to_wire).collect() })
@@ -477,6 +481,7 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Re
             Request::Join { id, addr, directory, learner, versions, format }
         }
         RequestWire::SetVersion(number) => Request::Admin(AdminCommand::SetVersion(number)),
+        RequestWire::ForceVersion(number) => Request::Admin(AdminCommand::ForceVersion(number)),
         RequestWire::SetQuota(bytes) => Request::Admin(AdminCommand::SetQuota(bytes)),
         RequestWire::ChangeMembers(ChangesWire { changes }) => {
             Request::ChangeMembers(changes.into_iter().map(change_from_wire).collect::<Result<_>>()?)
@@ -670,6 +675,7 @@ pub(in crate::transport) mod tests {
                     Request::Join { id, addr, directory, learner, versions: versions.collect(), format: id as u32 }
                 }),
             any::<u32>().prop_map(AdminCommand::SetVersion).prop_map(Request::Admin),
+            any::<u32>().prop_map(AdminCommand::ForceVersion).prop_map(Request::Admin),
             any::<u64>().prop_map(AdminCommand::SetQuota).prop_map(Request::Admin),
             Just(Request::Admin(AdminCommand::Verify)),
             Just(Request::AcknowledgeReplacedStates),

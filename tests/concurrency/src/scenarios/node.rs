@@ -52,6 +52,7 @@ fn leader() -> (Core, u64) {
         past: Default::default(),
         archive_position: 0,
         backoff: Default::default(),
+        releases: Default::default(),
     };
     let (hard_state, cluster, snapshot) = new_log(&ClusterState::founding(&founders));
     let log = LogState {

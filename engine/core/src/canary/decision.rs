@@ -1,0 +1,118 @@
+//! Decides whether a difference holds this node back, and whose state may replace its own (S48, canary). These
+//! functions read nothing but their arguments.
+
+use std::collections::BTreeMap;
+
+use crate::types::cluster::{ClusterState, NodeId};
+use crate::types::releases::{InvalidState, ReleaseRecord, ReleaseReport};
+use crate::types::verification::Difference;
+
+pub(crate) struct Facts<'a> {
+    pub id: NodeId,
+    pub cluster: &'a ClusterState,
+    /// The latest report of each other member that has sent one.
+    pub members: BTreeMap<NodeId, ReleaseReport>,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Verdict {
+    /// No difference sets this node apart from a majority.
+    Undisputed,
+    /// The difference raises only the alarm, unless a later pass or report tells more.
+    Undecided,
+    /// No upgrade has caused the difference, so it raises only the alarm for as long as it lasts.
+    Unrelated,
+    HoldBack(InvalidState),
+}
+
+fn group_of(difference: &Difference, id: NodeId) -> Option<&[NodeId]> {
+    difference.groups.iter().map(|group| group.nodes.as_slice()).find(|nodes| nodes.contains(&id))
+}
+
+impl Facts<'_> {
+    /// Whether these members include a majority of the voters. During a joint change, that takes both memberships.
+    pub fn is_majority(&self, nodes: &[NodeId]) -> bool {
+        let has_most = |voters: &[NodeId]| voters.iter().filter(|id| nodes.contains(id)).count() > voters.len() / 2;
+        let outgoing = &self.cluster.voters_outgoing;
+        has_most(&self.cluster.voters) && (outgoing.is_empty() || has_most(outgoing))
+    }
+
+    /// The differences that no repair has made obsolete.
+    fn differences(&self) -> impl Iterator<Item = &Difference> {
+        let all = self.cluster.checks.iter().flat_map(|record| &record.differences);
+        all.filter(|difference| difference.index > self.cluster.repair_index())
+    }
+
+    /// The differences that list this member outside a majority.
+    pub fn disputes(&self, id: NodeId) -> impl Iterator<Item = &Difference> {
+        self.differences().filter(move |difference| group_of(difference, id).is_some_and(|own| !self.is_majority(own)))
+    }
+
+    fn majority_of<'d>(&self, difference: &'d Difference) -> Option<&'d [NodeId]> {
+        difference.groups.iter().map(|group| group.nodes.as_slice()).find(|nodes| self.is_majority(nodes))
+    }
+
+    fn reports(&self, id: NodeId, holds: impl Fn(&ReleaseReport) -> bool) -> bool {
+        self.members.get(&id).is_some_and(holds)
+    }
+}
+
+/// Decides what the alarm means for this node. Holding it back takes a majority of other voters that are neither
+/// disputed nor held back, so the rule cannot hold back a majority.
+pub(crate) fn judge(facts: &Facts<'_>, record: &ReleaseRecord) -> Verdict {
+    let disputes: Vec<&Difference> = facts.disputes(facts.id).filter(|it| it.index > record.healed_index).collect();
+    if disputes.is_empty() {
+        return Verdict::Undisputed;
+    }
+    if record.has_unrelated_difference || disputes.iter().any(|it| it.index <= record.since_index) {
+        return Verdict::Unrelated;
+    }
+
+    let is_witness = |id: &NodeId| {
+        facts.reports(*id, |it| !it.is_invalid && record.is_earlier(it.state_release))
+            && facts.disputes(*id).next().is_none()
+    };
+    for difference in disputes {
+        let Some(agreeing) = facts.majority_of(difference) else { continue };
+        if agreeing.iter().all(|id| facts.reports(*id, |it| it.running == record.state_release)) {
+            return Verdict::Unrelated;
+        }
+
+        let majority: Vec<NodeId> = agreeing.iter().copied().filter(is_witness).collect();
+        if facts.is_majority(&majority) {
+            let (label, index) = (difference.label.clone(), difference.index);
+            return Verdict::HoldBack(InvalidState { label, index, majority });
+        }
+    }
+    Verdict::Undecided
+}
+
+/// Returns the members whose state may replace this node's invalid one.
+///
+/// They are on an earlier release, unless no member is any more. If the rollout went on, no majority may be left. A
+/// member then qualifies if only upgraded members differ from it.
+pub(crate) fn donors(facts: &Facts<'_>, record: &ReleaseRecord) -> Vec<NodeId> {
+    let is_upgraded =
+        |id: NodeId| id == facts.id || facts.reports(id, |it| it.is_invalid || !record.is_earlier(it.state_release));
+    let is_rollout_complete = facts.cluster.member_ids().all(is_upgraded);
+
+    let prevails = |id: NodeId, difference: &Difference| {
+        let Some(own) = group_of(difference, id) else { return false };
+        if let Some(majority) = facts.majority_of(difference) {
+            return majority == own;
+        }
+        let listed = difference.groups.iter().flat_map(|group| &group.nodes);
+        let mut others = listed.filter(|other| !own.contains(other) && facts.cluster.member(**other).is_some());
+        others.all(|other| *other == facts.id || (is_upgraded(*other) && !is_upgraded(id)))
+    };
+    let qualifies = |id: &NodeId| {
+        facts.reports(*id, |it| !it.is_invalid && it.running != 0)
+            && (is_rollout_complete || !is_upgraded(*id))
+            && facts.differences().all(|difference| prevails(*id, difference))
+    };
+    facts.cluster.member_ids().filter(qualifies).collect()
+}
+
+#[cfg(test)]
+#[path = "decision_tests.rs"]
+mod tests;
