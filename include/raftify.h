@@ -1210,6 +1210,9 @@ struct raftify_config *raftify_config_new(void);
  *   store_kind                    -          what the state machine is: see below
  *   code                          -          fingerprint of the state machine's code: see below
  *   code_changed_at               0          last index that other code applied: see below
+ *   code_id                       0          number that identifies the application's release: see below
+ *   code_edits                    -          what this release has edited: see below
+ *   canary                        false      hold this node back if its release differs: see below
  *   code_error                    -          reported as the status's "error": see below
  *   code_notice                   -          reported as the status's "code_notice": see below
  *   store_notice                  -          reported as the status's "store_notice"; can be changed
@@ -1321,6 +1324,11 @@ struct raftify_config *raftify_config_new(void);
  *
  * "code_changed_at": the node sends its snapshot to a peer that lacks entries up to this index, so that
  * the peer does not apply them with the new code.
+ *
+ * "canary": if this node's state differs from that of a majority whose "code_id" it has seen before its
+ * own, it stops applying and serving, and its error quotes "code_edits". When it is started with another
+ * "code_id", it saves a backup and installs the majority's snapshot. With the same one and without
+ * "canary", it keeps its state.
  *
  * "tls_cert", "tls_key" and "tls_ca": paths of PEM files; set all three or none. They enable mutual
  * TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.
@@ -1570,6 +1578,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
  * "cluster" is the random id that the cluster got when it was bootstrapped or restored.
  * "languages" is a string that is present if the members' state machines run in different languages.
+ * "canary":{"label":"…", "index":7, "majority":[2,3], "healing":false} is present while the node is held
+ * back because its state is invalid.
  * "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
  * and "code_notice", "store_notice" and "store_alarm" are present if those settings are. Until a switch begins,
  * there are also "switch_blocker" and "switch_check_index", if the state machine makes checks for it: see
@@ -2689,7 +2699,7 @@ raftify_status raftify_digest_done(struct raftify_node *node,
  *
  * Every member must be available and support the version (see "versions" in raftify_config_set).
  * Otherwise nothing changes, and the request fails with RAFTIFY_ERR_MEMBERSHIP and a message that names
- * those members.
+ * those members. It also fails while the members' states differ: see raftify_force_machine_version.
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
@@ -2714,6 +2724,33 @@ raftify_status raftify_client_set_machine_version(struct raftify_client *client,
                                                   uint32_t version,
                                                   int64_t timeout_ms,
                                                   struct raftify_error **error);
+
+/**
+ * Like raftify_set_machine_version, but also activates the version while the members' states differ.
+ *
+ * token, timeout_ms, error: as for raftify_propose.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.7.0.
+ */
+raftify_status raftify_force_machine_version(struct raftify_node *node,
+                                             uint64_t token,
+                                             uint32_t version,
+                                             int64_t timeout_ms,
+                                             struct raftify_error **error);
+
+/**
+ * Like raftify_force_machine_version, but sends the request to the cluster's leader.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: 0.7.0.
+ */
+raftify_status raftify_client_force_machine_version(struct raftify_client *client,
+                                                    uint64_t token,
+                                                    uint32_t version,
+                                                    int64_t timeout_ms,
+                                                    struct raftify_error **error);
 
 /**
  * Sets the cluster's state quota to `bytes`, and enforces it. The value is replicated, and takes
@@ -2834,8 +2871,8 @@ raftify_status raftify_client_acknowledge_replaced_states(struct raftify_client 
 
 /**
  * Returns the contents of the log in a data directory, as JSON: {"identity",
- * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "first_index", "last_index",
- * "entries":[{"index","term","type","kind","time_us","proposer",
+ * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "is_state_invalid",
+ * "first_index", "last_index", "entries":[{"index","term","type","kind","time_us","proposer",
  * "session","size","data","context","description"}], "next_index"}. Bytes are in hexadecimal.
  * "description" says in words what one of the library's own entries does, and is otherwise null.
  *

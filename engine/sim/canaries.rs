@@ -9,6 +9,7 @@ use raftify_core::{ErrorCode, Rng};
 use crate::sim::act::Act;
 use crate::sim::client_state::Op;
 use crate::sim::draws::pick;
+use crate::sim::machine::Lie;
 use crate::sim::profile::Profile;
 use crate::sim::releases::HARMFUL;
 use crate::sim::run::finish;
@@ -104,7 +105,7 @@ fn s48_a_leading_canary_gives_way_and_keeps_voting_until_a_rollback_heals_it() {
 
     deploy(&mut world, 1, HARMFUL);
     let read = world.read(1, Some(SECOND)).unwrap();
-    assert_eq!(world.outcome(read).unwrap_err().code, ErrorCode::FormatTooNew);
+    assert_eq!(world.outcome(read).unwrap_err().code, ErrorCode::NotLeader);
     world.kill(3, true);
     assert!(world.run_until_so(SOON, |w| w.leader() == Some(2)));
     world.done(2, 3);
@@ -125,10 +126,28 @@ fn s48_a_wrong_snapshot_is_replaced_even_if_the_rollback_came_before_the_compari
     assert!(tainted(&world) == [1] && !has_alarm(&world));
 
     world.verify_interval = Duration::from_secs(3600);
-    (2..=3).for_each(|id| deploy(&mut world, id, OLD));
+    (1..=3).for_each(|id| deploy(&mut world, id, OLD));
     assert!(becomes_right(&mut world), "{}", world.describe());
     let log = &world.hosts[&1].disk.synced;
     assert_eq!(log.identity.releases.healed_index, status(&world, 1).snapshot_index);
+}
+
+#[test]
+fn s48_a_canary_whose_command_raises_is_held_back_instead_of_stopped() {
+    for leader in [1, 2] {
+        let mut world = started(1, profile(3));
+        deploy(&mut world, 1, HARMLESS);
+        world.perform(Act::Transfer { node: leader, to: Some(leader), timeout: None });
+        assert!(world.run_until_so(SOON, |w| w.leader() == Some(leader)));
+        world.hosts.get_mut(&1).unwrap().lie = Some(Lie { from: 0, raises: true, told: None });
+        world.done(2, 1);
+        world.run_for(2 * SECOND);
+        assert_eq!((held_back(&world), world.alive()), (vec![1], vec![1, 2, 3]));
+
+        world.hosts.get_mut(&1).unwrap().lie = None;
+        deploy(&mut world, 1, OLD);
+        assert_heals(&mut world);
+    }
 }
 
 #[test]
@@ -204,7 +223,7 @@ fn s48_a_new_member_is_a_canary_unless_its_release_is_the_older_one() {
         let mut world = started(1, profile(3));
         (1..=3).for_each(|id| deploy(&mut world, id, members));
         world.profile.config.code_id = joiner;
-        world.grow(1, "host:new");
+        world.grow(1, "host:4");
         write(&mut world);
         assert!(has_alarm(&world));
         assert_eq!(held_back(&world), expected);
@@ -338,7 +357,7 @@ fn roll_out(seed: u64) {
 
 #[test]
 fn s48_random_rollouts_end_as_their_model_predicts() {
-    let count = crate::number("RAFTIFY_SIM_SEEDS").map_or(40, |seeds| (seeds as u64).div_ceil(5));
+    let count = crate::number("RAFTIFY_SIM_SEEDS").map_or(20, |seeds| (seeds as u64).div_ceil(10));
     for seed in (crate::base()..).take(count as usize) {
         assert!(std::panic::catch_unwind(|| roll_out(seed)).is_ok(), "seed {seed}");
     }

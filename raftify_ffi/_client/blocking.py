@@ -233,9 +233,9 @@ class BlockingClient:
             "acknowledge_replaced_states()", lambda client: client.acknowledge_replaced_states(timeout=timeout)
         )
 
-    def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+    def set_version(self, version: int, *, force: bool = False, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""
-        self._run("set_version()", lambda client: client.set_version(version, timeout=timeout))
+        self._run("set_version()", lambda client: client.set_version(version, force=force, timeout=timeout))
 
     def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the status of the first node that answers, as JSON text."""

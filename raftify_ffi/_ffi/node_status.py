@@ -63,6 +63,8 @@ class NativeStatus(Struct):
     switch_check_index: int | None = None
     #: The setting `code` of each connected member where it differs from this node's.
     other_code: dict[int, str] = {}
+    #: Set while the node is held back because its state is invalid.
+    canary: dict[str, object] | None = None
 
 
 class Replacement(Struct, frozen=True):

@@ -172,7 +172,8 @@ class VersionChanged(Event):
 
 @dataclass(frozen=True)
 class HeldBack(Event):
-    """This node's application does not support the active version of the store.
+    """This node's application does not support the active version of the store, or its new release has computed
+    another state than the majority.
 
     The node keeps storing entries and voting, but stops applying them. `reason` says what to run instead.
     """

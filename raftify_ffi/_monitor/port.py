@@ -134,7 +134,7 @@ class MonitoringPort(Server):
 
     def frame(self) -> dict[str, Any]:
         overview, node, status = self._current_overview(), self._caller.running, self._raft.status
-        is_ready = node is not None and node.caught_up and status.leader_id is not None
+        is_ready = node is not None and node.is_ready() and status.leader_id is not None
         disk = None if node is None else node.disk()
         return frame(status, disk, overview, is_ready, time.time(), is_sql=self._caller.is_sql)
 
@@ -143,7 +143,7 @@ class MonitoringPort(Server):
         machine, node = self._caller.machine, self._caller.running
         if machine is None:
             return {}
-        if node is None or not node.caught_up:
+        if node is None or not node.is_ready():
             return None
         until, overview = self._reusable
         return overview if time.monotonic() < until else self._overview.result()

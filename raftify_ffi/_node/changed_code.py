@@ -120,6 +120,8 @@ class CodeWatch:
 
     @property
     def allows_final_snapshot(self) -> bool:
+        if self._node is not None and self._node.has_invalid_state():
+            return False
         # Without a snapshot, the previous code can still rebuild the state that was acknowledged.
         return not (self.has_rewritten_history or self._waits_for_member)
 
@@ -129,7 +131,14 @@ class CodeWatch:
         """Returns the engine's settings."""
         # Any start may bring new code, because no hash sees every change (S41, graceful stop).
         until = self.record.last_applied_index
-        return {"code": self._announced, "code_changed_at": _END_OF_LOG if until is None else until}
+        previous = self.record.previous
+        return {
+            "code": self._announced,
+            "code_changed_at": _END_OF_LOG if until is None else until,
+            "code_id": int(self.release.id, 16),
+            "code_edits": "" if previous is None else self.policy.pair(previous).edits_text(),
+            "canary": self.policy.holds_back_canary,
+        }
 
     def begin(self, node: RunningNode, held_index: int, snapshot_index: int) -> None:
         """Called when the engine has opened the directory, before anything is applied."""

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Mapping
 
-from .._errors import Closed, NoLeader, RaftTimeout
+from .._errors import Closed, NoLeader, NotLeader, RaftTimeout
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.status import Role, Status
 from .node_caller import NodeCaller
@@ -31,13 +31,8 @@ async def wait_for_conditions(
         at_home = wait_for_conditions(caller, timeout, leader=leader, applied=applied, ready=ready, peers=peers)
         return await node.bridge.at_home(at_home, seconds(timeout, limit))
 
-    if ready and not node.caught_up:
-        try:
-            await caller.read(None, remaining(limit, begun))
-        except RaftTimeout as error:
-            if not node.caught_up:  # the node's own check began earlier, and may have ended meanwhile
-                raise _not_ready(node, limit, error) from error
-        node.caught_up = True
+    if ready and not node.is_ready():
+        await _wait_until_ready(caller, node, limit, begun)
 
     while True:
         status = node.status()
@@ -67,10 +62,31 @@ async def wait_for_conditions(
         await node.progressed(min(caller.config.tick_interval, 1.0 if left is None else left))
 
 
+async def _wait_until_ready(caller: NodeCaller, node: RunningNode, limit: float | None, begun: float) -> None:
+    while True:
+        try:
+            await caller.read(None, remaining(limit, begun))
+        except RaftTimeout as error:
+            if not node.is_ready():  # the node's own check began earlier, and may have ended meanwhile
+                raise _not_ready(node, limit, error) from error
+        except NotLeader as error:
+            # Only a canary rejects a read like this. It stays up, because it votes, and may be healed (S48).
+            left = remaining(limit, begun)
+            await asyncio.sleep(min(caller.config.tick_interval, 1.0 if left is None else left))
+            if remaining(limit, begun) == 0:
+                raise _not_ready(node, limit, RaftTimeout(str(error))) from error
+            continue
+
+        node.caught_up = True
+        return
+
+
 def _not_ready(node: RunningNode, limit: float | None, error: RaftTimeout) -> RaftTimeout:
     """Returns the error for a node that was not ready in time, including its progress."""
     status = node.status()
-    if status.applied_index < status.commit_index:
+    if node.has_invalid_state():
+        next_step = str(status.error)
+    elif status.applied_index < status.commit_index:
         next_step = "it is still catching up; use a longer timeout, or timeout=None to wait indefinitely"
     elif status.leader_id is not None and not status.error:
         next_step = f"the leader, node {status.leader_id}, has yet to confirm that the log is complete; try again"

@@ -21,7 +21,7 @@ from .._calls.call_marks import LATEST
 from .._calls.caller import Caller
 from .._calls.calls import Path, check_method, with_active_version
 from .._calls.routes import Route, Routes, suffix_of
-from .._errors import Closed, FormatTooNew, InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
+from .._errors import Closed, FormatTooNew, InvalidArgument, NotLeader, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer
 from .._ffi.node import NativeNode, NodeRequest
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
@@ -311,11 +311,11 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
     since = time.monotonic()
     begun, ended = asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(node.ended.wait())
     rejected = asyncio.ensure_future(machine.rejected.wait())
-    # The engine fails this read immediately if the application is too old.
+    # The engine fails this read immediately if the application is too old, or the state is invalid.
     serves = asyncio.ensure_future(node.request(NativeNode.read, limit, node.request_timeout))
     try:
         await asyncio.wait([begun, ended, rejected, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
-        if serves.done() and isinstance(error := serves.exception(), FormatTooNew):
+        if serves.done() and isinstance(error := serves.exception(), (FormatTooNew, NotLeader)):
             raise plain_copy(error)
         left = remaining(limit, since)
         await asyncio.wait([begun, ended, rejected], timeout=left, return_when=asyncio.FIRST_COMPLETED)

@@ -19,7 +19,7 @@ from .._calls import integrity
 from .._calls.calls import Path
 from .._calls.query_calls import question_of
 from .._calls.selections import NodeAt, Within
-from .._errors import Closed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout, plain_copy
+from .._errors import Closed, InvalidArgument, InvalidConfig, NotLeader, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.logs import raft_log
 from .._ffi.node import NativeNode
@@ -588,10 +588,13 @@ class Raft(Generic[S]):
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.
+            NotLeader: The node is held back, because its state is invalid.
         """
         node = self._caller.node()
         if asyncio.get_running_loop() is not node.home:
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
+        if node.was_held_back and node.has_invalid_state():
+            raise NotLeader(f"{node.name} cannot serve requests: {node.status().error}", retryable=True)
         return run_reader(fn, self.store)
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:

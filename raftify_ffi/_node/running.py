@@ -22,7 +22,7 @@ from .._errors import Closed, MachineFailed, RaftError, RaftTimeout, plain_copy
 from .._ffi.logs import NodeLog, loggers_of
 from .._ffi.node import NativeNode, NodeRequest
 from .._ffi.timeouts import Timeout, milliseconds, remaining, seconds
-from .._model.events import Event, EventHub, EventStream, RoleChanged
+from .._model.events import Event, EventHub, EventStream, HeldBack, RoleChanged
 from .._model.status import Role, Status
 from .._model.store_interface import Store
 from .._model.task_reports import TaskReports
@@ -58,6 +58,8 @@ class RunningNode:
         self.started: Latch[RaftError | None] = Latch()
         #: Whether the store has caught up with the commit index at some point since startup.
         self.caught_up = False
+        #: Whether the engine has ever held this node back. It spares `stale_read` a look at the status.
+        self.was_held_back = False
         #: False once the node has begun its final snapshot.
         self.accepts_proposals = True
         #: The error that has stopped the node. It is known before shutdown is complete.
@@ -203,6 +205,16 @@ class RunningNode:
                 pass
         return self._final_status or Status(self.node_id, self.addr, Role.STOPPED)
 
+    def is_ready(self) -> bool:
+        return self.caught_up and not self.has_invalid_state()
+
+    def has_invalid_state(self) -> bool:
+        """Returns whether the node is held back as a canary (S48)."""
+        try:
+            return self.native.status().canary is not None
+        except RaftError:  # it has stopped
+            return False
+
     def _read_status(self) -> Status:
         status = Status.from_json(self.native.status_json())
         if status.role is Role.STOPPED and status.error is None and (failure := self.store_failure()):
@@ -274,6 +286,8 @@ class RunningNode:
         """Passes an event of the engine to the streams. Must be called on the home loop."""
         if isinstance(event, RoleChanged):
             self.tasks.role_changed()
+        elif isinstance(event, HeldBack):
+            self.was_held_back = True
         self.events.publish(event)
         self.progress.set()
 

@@ -28,7 +28,7 @@ LAYERS = {
         ["act", "disk", "oracle"],
         ["event", "host"],
         ["world"],
-        ["failover", "integrity", "leaders", "tolerance"],
+        ["failover", "integrity", "leaders", "releases", "tolerance"],
         ["checks"],
         ["network", "requests", "writing"],
         ["sessions"],

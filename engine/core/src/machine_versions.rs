@@ -136,16 +136,22 @@ fn check_change(local: &Local, peers: &PeerTable, number: u32) -> Result<Machine
 }
 
 /// Rejects a new version during an alarm, because its activation ends the option to roll back.
-pub(crate) fn check_no_alarm(local: &Local, number: u32) -> Result<()> {
+pub(crate) fn check_no_alarm(local: &Local, peers: &PeerTable, number: u32) -> Result<()> {
     let is_next = number == local.cluster.machine_version().number.saturating_add(1);
     let first = local.cluster.checks.as_ref().and_then(|checks| checks.differences.first());
-    let Some(difference) = first.filter(|_| is_next && number != local.config.switch_version) else { return Ok(()) };
+    let is_invalid =
+        |id: &NodeId| if *id == local.id { local.has_invalid_state() } else { peers.has_invalid_state(*id) };
+    let alarm = match (first, local.cluster.member_ids().find(is_invalid)) {
+        _ if !is_next || number == local.config.switch_version => return Ok(()),
+        (Some(difference), _) => format!("the members' states differ in {}", difference.label),
+        (None, Some(id)) => format!("the state of node {id} is invalid"),
+        (None, None) => return Ok(()),
+    };
     let text = format!(
-        "version {number} was not activated, because the members' states differ in {}, and no node can be rolled back \
+        "version {number} was not activated, because {alarm}, and no node can be rolled back \
          afterwards. Roll back the release that caused this, or run `raftify_cli repair ADDR --from NODE`, and check the \
          result with `raftify_cli verify ADDR`. To activate it anyway, run `raftify_cli version set ADDR {number} --force`, \
-         or pass force=True to set_version",
-        difference.label
+         or pass force=True to set_version"
     );
     Err(refused(text).lasting())
 }
@@ -270,7 +276,9 @@ impl Program {
             "node {} replicates and votes, but cannot serve requests: {why}; until then, use another member",
             local.id
         );
-        Some(Error::not_done(ErrorCode::FormatTooNew, text))
+        // After `NotLeader`, the clients of every release try another member.
+        let code = if self.lacks_version() { ErrorCode::FormatTooNew } else { ErrorCode::NotLeader };
+        Some(Error::not_done(code, text))
     }
 
     /// Recomputes how far the application can apply the log. Called whenever the cluster state or the state

@@ -167,6 +167,10 @@ class Policy:
     #: The ids of the fingerprints and sources from which each step to here was checked or accepted.
     compatible: Collection[str] = ()
 
+    @property
+    def holds_back_canary(self) -> bool:
+        return action_for(Occasion.DIFFERING_STATE, Verdict.UNMARKED, refuses=self.refuses) is Action.REFUSE
+
     def pair(self, other: Release) -> Pair:
         return Pair(self, other)
 

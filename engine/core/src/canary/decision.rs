@@ -57,8 +57,18 @@ impl Facts<'_> {
     }
 }
 
-/// Decides what the alarm means for this node. Holding it back takes a majority of other voters that are neither
-/// disputed nor held back, so the rule cannot hold back a majority.
+/// Returns those of these members that can hold this node back, if they are a majority. They are on an earlier release,
+/// and are neither disputed nor held back themselves. So the rule cannot hold back a majority.
+pub(crate) fn earlier_majority(facts: &Facts<'_>, record: &ReleaseRecord, among: &[NodeId]) -> Option<Vec<NodeId>> {
+    let counts = |id: &NodeId| {
+        facts.reports(*id, |it| !it.is_invalid && record.is_earlier(it.state_release))
+            && facts.disputes(*id).next().is_none()
+    };
+    let members: Vec<NodeId> = among.iter().copied().filter(counts).collect();
+    facts.is_majority(&members).then_some(members)
+}
+
+/// Decides what the alarm means for this node.
 pub(crate) fn judge(facts: &Facts<'_>, record: &ReleaseRecord) -> Verdict {
     let disputes: Vec<&Difference> = facts.disputes(facts.id).filter(|it| it.index > record.healed_index).collect();
     if disputes.is_empty() {
@@ -68,18 +78,13 @@ pub(crate) fn judge(facts: &Facts<'_>, record: &ReleaseRecord) -> Verdict {
         return Verdict::Unrelated;
     }
 
-    let is_witness = |id: &NodeId| {
-        facts.reports(*id, |it| !it.is_invalid && record.is_earlier(it.state_release))
-            && facts.disputes(*id).next().is_none()
-    };
     for difference in disputes {
         let Some(agreeing) = facts.majority_of(difference) else { continue };
         if agreeing.iter().all(|id| facts.reports(*id, |it| it.running == record.state_release)) {
             return Verdict::Unrelated;
         }
 
-        let majority: Vec<NodeId> = agreeing.iter().copied().filter(is_witness).collect();
-        if facts.is_majority(&majority) {
+        if let Some(majority) = earlier_majority(facts, record, agreeing) {
             let (label, index) = (difference.label.clone(), difference.index);
             return Verdict::HoldBack(InvalidState { label, index, majority });
         }

@@ -16,8 +16,8 @@ use crate::repair::{finished_repair, pending_repair};
 use crate::types::cluster::NodeId;
 use crate::types::ids::nodes;
 use crate::types::log_state::FOUNDING_INDEX;
-use crate::types::releases::{precedes, CanaryStatus, ReleaseRecord, ReleaseReport};
-use decision::{judge, Facts, Verdict};
+use crate::types::releases::{precedes, CanaryStatus, InvalidState, ReleaseRecord, ReleaseReport};
+use decision::{earlier_majority, judge, Facts, Verdict};
 
 /// The maximum length of the stored edits, in characters.
 const MAX_EDITS_CHARS: usize = 1000;
@@ -55,6 +55,17 @@ pub(crate) fn record_start(local: &Local, consensus: &Consensus) -> ReleaseRecor
         record.has_unrelated_difference |= record.invalid.take_if(|_| !local.config.canary).is_some();
     } else if !record.is_invalid() && !record.is_earlier(running) {
         take_over(&mut record, local, consensus.commit_index());
+    }
+    record
+}
+
+/// Returns the directory's record after a command has had another outcome here than on the majority (S17, divergence).
+pub(crate) fn record_divergence(local: &Local, peers: &PeerTable, index: u64) -> ReleaseRecord {
+    let mut record = local.identity.releases.clone();
+    if local.config.canary && !record.is_invalid() && !record.has_unrelated_difference {
+        let members: Vec<NodeId> = local.cluster.member_ids().collect();
+        let majority = earlier_majority(&facts(local, peers), &record, &members);
+        record.invalid = majority.map(|majority| InvalidState { label: "a command's outcome".into(), index, majority });
     }
     record
 }
@@ -124,6 +135,7 @@ pub(crate) fn release_report(local: &Local, peers: &PeerTable) -> Option<Release
         order: record.order.clone(),
         is_invalid: record.is_invalid(),
         wants_comparison: wants_comparison(local, peers),
+        healed_index: record.healed_index,
     })
 }
 
@@ -137,12 +149,12 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
     let record = &local.identity.releases;
     let invalid = record.invalid.as_ref()?;
     let (label, index, majority) = (&invalid.label, invalid.index, nodes(&invalid.majority));
-    let finding = format!("computed another {label} than an earlier release on {majority} (compared at index {index})");
+    let finding = format!("{label} differed at index {index} from {majority} on an earlier release");
 
     if !is_healing(local) {
         let edits = if record.edits.is_empty() { String::new() } else { format!(" {}.", record.edits) };
         return Some(format!(
-            "this release has {finding}, so this node's state is invalid.{edits} Upgrade no other node. Start the \
+            "its state is invalid, because under this release {finding}.{edits} Upgrade no other node. Start the \
              previous release or a corrected one here, and the node takes the majority's state. If the edits are not \
              the cause, because the commands were never deterministic, restart it with changed_code=\"report\""
         ));
@@ -158,7 +170,7 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
         None => "It serves again once that is done".into(),
     };
     Some(format!(
-        "a withdrawn release has {finding}, so this node saves a backup, and installs another member's snapshot. {progress}"
+        "it replaces its state with another member's snapshot, because under a withdrawn release {finding}. {progress}"
     ))
 }
 

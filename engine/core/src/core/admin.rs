@@ -30,7 +30,7 @@ impl Core {
                 Planned::Later
             }
             AdminCommand::SetVersion(number) => {
-                check_no_alarm(&self.local, number)?;
+                check_no_alarm(&self.local, &self.peers, number)?;
                 self.program.plan_version(&self.local, &self.consensus, &self.peers, number)?
             }
             AdminCommand::ForceVersion(number) => {

@@ -15,21 +15,21 @@ impl Core {
         self.local.has_invalid_state()
     }
 
-    pub(super) fn store_releases(&mut self, record: ReleaseRecord) {
+    /// Called on every tick, and after each check report and restore.
+    pub(super) fn review_canary(&mut self) {
+        if !self.local.identity.releases.order.is_empty() {
+            let record = self.canary.review(&self.local, &self.consensus, &self.peers, &self.pipeline);
+            self.set_releases(record);
+        }
+    }
+
+    /// Stores the directory's record. As that says, this node is then held back or serves again.
+    pub(super) fn set_releases(&mut self, record: ReleaseRecord) {
+        let was_invalid = self.local.has_invalid_state();
         if self.local.identity.releases != record {
             self.local.identity.releases = record;
             self.writes.extra().identity = Some(self.local.identity.clone());
         }
-    }
-
-    /// Holds this node back, or lets it serve again. Called on every tick, and after each check report and restore.
-    pub(super) fn review_canary(&mut self) {
-        if self.local.identity.releases.order.is_empty() {
-            return;
-        }
-        let was_invalid = self.local.has_invalid_state();
-        let record = self.canary.review(&self.local, &self.consensus, &self.peers, &self.pipeline);
-        self.store_releases(record);
 
         let Core { local, consensus, peers, pipeline, snapshots, program, repairs, disk, requests, out, .. } = self;
         if !was_invalid && !local.has_invalid_state() {

@@ -1,6 +1,7 @@
 //! Acts on the comparison of outcomes between nodes (S17, divergence).
 
 use super::Core;
+use crate::canary::record_divergence;
 use crate::divergence::compare::Judgement;
 use crate::divergence::restart::remedy;
 use crate::peers::languages::languages;
@@ -28,12 +29,15 @@ impl Core {
 
     pub(super) fn follow_judgement(&mut self, judgement: Option<Judgement>) {
         let (index, reason) = match judgement {
-            // This node is held back already, and must keep voting (S48, canary).
-            Some(Judgement::Diverged { .. }) if self.local.has_invalid_state() => return,
             Some(Judgement::Diverged { index, reason }) => (index, reason),
             Some(Judgement::Cleared) => return self.clear_suspect(),
             None => return,
         };
+        // A canary is held back instead, so that it keeps voting and a rollback heals it (S48, canary).
+        self.set_releases(record_divergence(&self.local, &self.peers, index));
+        if self.local.has_invalid_state() {
+            return;
+        }
         self.consensus.step_down();
         self.out.events.push(Event::StateDiverged { node_id: self.local.id, index });
         let languages = languages(&self.local, &self.peers).map_or_else(String::new, |them| {

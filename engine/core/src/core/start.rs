@@ -264,7 +264,7 @@ impl Core {
         core.program.check_support(&core.local, &core.pipeline, &mut core.requests, &mut core.out);
         core.checks.announce(&core.local, &mut core.out, &ClusterState::default(), log.cluster.index);
         core.repairs.announce(&core.local, &core.consensus, &mut core.out);
-        core.store_releases(record_start(&core.local, &core.consensus));
+        core.set_releases(record_start(&core.local, &core.consensus));
         core.review_canary();
         Ok(core)
     }

@@ -93,6 +93,8 @@ pub struct ReleaseReport {
     /// Whether the leader should compare the states promptly.
     #[prost(bool, tag = "5")]
     pub wants_comparison: bool,
+    #[prost(uint64, tag = "6")]
+    pub healed_index: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]

@@ -142,7 +142,8 @@ pub(super) struct Schedule {
     checked: BTreeMap<NodeId, u64>,
 }
 
-/// Returns the start number of a member that can take part in a pass, or the reason why it cannot.
+/// Returns the start number of a member that can take part in a pass, or the reason why it cannot. The number also
+/// changes when the member is healed, because it must then be compared again (S48, canary).
 pub(crate) fn available_start(
     local: &Local,
     consensus: &Consensus,
@@ -152,12 +153,16 @@ pub(crate) fn available_start(
     id: NodeId,
 ) -> Result<u64, &'static str> {
     let start = peers.reachable_start(local, consensus, id).ok_or("it is not connected")?;
+    let healed_index = match id == local.id {
+        true => local.identity.releases.healed_index,
+        false => peers.release(id).map_or(0, |it| it.healed_index),
+    };
     match consensus.progress(id) {
         None => Err("it was removed"),
         Some(progress) if progress.state == ProgressState::Snapshot => Err("it is receiving a snapshot"),
         Some(_) if !repairs.has_finished(local, consensus, pipeline, id) => Err("it has not finished the repair"),
         Some(_) if peers.has_invalid_state(id) => Err("it is held back, because its state is invalid"),
-        Some(_) => Ok(start),
+        Some(_) => Ok(start.wrapping_add(healed_index)),
     }
 }
 

@@ -26,7 +26,8 @@ fn describe(Difference { label, index, groups }: &Difference) -> String {
     let groups: Vec<String> = groups.iter().map(group).collect();
     let part = if label.is_empty() { String::new() } else { format!(" in {label}") };
     format!(
-        "the members' states differ{part} at index {index}: {}. All nodes keep running, and may give different answers. Fix the cause, \
+        "the members' states differ{part} at index {index}: {}. Nodes may give different answers. If an upgraded \
+         node reports that its state is invalid, roll it back. Otherwise fix the cause, \
          decide which node is right, and run `raftify_cli repair ADDR --from NODE`",
         groups.join(" vs ")
     )

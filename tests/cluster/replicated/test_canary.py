@@ -1,0 +1,178 @@
+"""An upgraded node that differs is held back until a rollback heals it (S48), and an alarm prevents activations."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftify_ffi import MembershipError, NotLeader, RaftServiceClient
+from raftify_ffi._ffi.offline import inspect
+from support.harness import LoopCluster
+from support.polling import until
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
+from support.replicated.verified import compare_all
+from support.running.cli_runner import raftify_cli
+
+PROGRAM = """
+RULES = []
+@RULES.append
+def tax(net):
+    return net + 19
+class Billing(Replicated, name="Billing", version=1):
+    total: int = 0
+    @command
+    def bill(self, net: int) -> None:
+        self.total += sum(rule(net) for rule in RULES)
+    @query
+    def show(self) -> int:
+        return self.total
+"""
+HIDDEN = {"net + 19": "net + 21"}
+HARMLESS = {"net + 19": "19 + net"}
+RAISES = {"net + 19": "net // 0"}
+SECOND = {"version=1": "version=2"}
+LYING_MARKER = SECOND | {"+= sum": "+= 2 + sum", "@command": "@command(changed=2)"}
+
+
+class Rollout(LoopCluster[Any]):
+    """Node 1 is upgraded first."""
+
+    def __init__(self, old: Any, directory: Path) -> None:
+        self.old = old
+        self._next = old
+        super().__init__(lambda: self._next.Billing(), directory, changed_code="refuse", verify_interval=0.05)
+
+    async def deploy(self, node_id: int, release: Any, **settings: Any) -> None:
+        if self[node_id].is_running:
+            await self[node_id].stop(settle=False)
+        self._next = release
+        self._settings |= settings
+        await self[node_id].start(settle=False)
+
+    async def bill(self) -> None:
+        await self[2].raft.call(type(self[2].raft.store).bill, 100)
+
+    async def total(self, node_id: int) -> int:
+        raft = self[node_id].raft
+        await raft.wait_for(ready=True)
+        total: int = await raft.call(type(raft.store).show)
+        return total
+
+    async def upgrade(self, release: Any, **settings: Any) -> None:
+        await self.deploy(1, release, **settings)
+        await self.total(1)
+
+    async def bill_until_held_back(self) -> str:
+        await self.bill()
+        await until(lambda: "state is invalid" in (self[1].status.error or ""))
+        await until(lambda: inspect(Path(self._log_dir(1), "node-1"), limit=0)["is_state_invalid"])
+        return str(self[1].status.error)
+
+    def alarms(self) -> list[bool]:
+        return [bool(node.status.verification.differences) for node in self.nodes]
+
+
+@asynccontextmanager
+async def started(load: Load, tmp_path: Path) -> AsyncIterator[Rollout]:
+    rollout = Rollout(load(PROGRAM), tmp_path)
+    async with rollout:
+        await rollout.bill()
+        await compare_all(rollout)
+        yield rollout
+
+
+@pytest.mark.parametrize(
+    ("edit", "name"), [pytest.param(HIDDEN, "tax", marks=pytest.mark.deep), (LYING_MARKER, "Billing.bill")]
+)
+async def test_a_leading_canary_is_held_back_until_it_is_rolled_back(
+    tmp_path: Path, load: Load, edit: dict[str, str], name: str
+) -> None:
+    async with started(load, tmp_path) as cluster:
+        new = load(PROGRAM, edit)
+        await cluster.upgrade(new)
+        await cluster.transfer(cluster[1])
+        error = await cluster.bill_until_held_back()
+        assert "Billing.total differed" in error
+        assert f".{name}` was edited" in error
+        await until(lambda: cluster[1].status.leader_id in (2, 3))
+
+        code, reason = await cluster[1].raft.readyz(timeout=0.01)
+        assert code == 503
+        assert error in reason
+        with pytest.raises(NotLeader, match="state is invalid"):
+            await cluster[1].raft.snapshot()
+        with pytest.raises(NotLeader, match="state is invalid"):
+            cluster[1].raft.stale_read(lambda state: state.total)
+        async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+            assert await client.call(cluster.old.Billing.show) == 238
+
+        await cluster.deploy(1, new)
+        with pytest.raises(NotLeader, match=f"{name}` was edited"):
+            await cluster[1].raft.call(new.Billing.show)
+
+        await cluster.deploy(1, cluster.old)
+        assert await cluster.total(1) == 238
+        await until(lambda: not any(cluster.alarms()) and cluster[1].status.error is None)
+        replaced = await cluster[1].raft.acknowledge_replaced_states()
+        assert Path(replaced[0].backup).name.startswith("before-catch-up-")
+
+
+@pytest.mark.parametrize("edit", [HIDDEN, pytest.param(RAISES, marks=pytest.mark.deep)])
+async def test_a_corrected_release_heals_a_canary_that_has_crashed(
+    tmp_path: Path, load: Load, edit: dict[str, str]
+) -> None:
+    async with started(load, tmp_path) as cluster:
+        await cluster.upgrade(load(PROGRAM, edit))
+        await cluster.bill_until_held_back()
+        await cluster.bill()
+        await cluster[1].kill(settle=False)
+
+        await cluster.deploy(1, load(PROGRAM, HARMLESS))
+        assert await cluster.total(1) == 357
+
+        await cluster[1].kill(settle=False)
+        await cluster.deploy(1, cluster.old)
+        assert await cluster.total(1) == 357, "the canary's hashes refuse no later replay"
+        await compare_all(cluster)
+
+
+async def test_a_repair_heals_a_canary_without_a_restart(tmp_path: Path, load: Load) -> None:
+    async with started(load, tmp_path) as cluster:
+        await cluster.upgrade(load(PROGRAM, HIDDEN))
+        await cluster.transfer(cluster[2])
+        await cluster.bill_until_held_back()
+        await cluster[2].raft.repair(2)
+        assert await cluster.total(1) == 238
+        await compare_all(cluster)
+
+
+async def test_with_report_a_node_keeps_its_state_and_only_a_forced_activation_passes_the_alarm(
+    tmp_path: Path, load: Load
+) -> None:
+    async with started(load, tmp_path) as cluster:
+        new = load(PROGRAM, LYING_MARKER)
+        await cluster.upgrade(new)
+        await cluster.bill_until_held_back()
+
+        for node_id in (1, 2, 3):
+            await cluster.deploy(node_id, new, changed_code="report")
+            await cluster.wait_settled()
+        assert [await cluster.total(node_id) for node_id in (1, 2, 3)] == [240, 238, 238]
+
+        with pytest.raises(MembershipError, match=r"differ in Billing\.total.*version set ADDR 2 --force"):
+            await cluster[2].raft.set_version(2)
+
+        async def is_forced() -> bool:
+            done = await asyncio.to_thread(raftify_cli, tmp_path, "version", "set", cluster.addrs[2], "2", "--force")
+            assert "differ" not in done.stderr
+            return done.returncode == 0
+
+        await until(is_forced)
+        await cluster[1].raft.set_version(2, force=True)
+        await until(lambda: all(node.status.versions.in_force == 2 for node in cluster.nodes))
