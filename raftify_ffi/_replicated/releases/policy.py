@@ -19,7 +19,7 @@ from .source_digests import SourceChange, listed_edits
 
 _MAX_NAMED_COMMANDS: Final = 5
 _MAX_NAME_CHARS: Final = 100
-_HARMLESS_CHANGES: Final = (SourceChange.SAME, SourceChange.QUERIES_ADDED, SourceChange.QUERIES_REMOVED)
+_CHANGES_OF_QUERIES: Final = (SourceChange.QUERIES_ADDED, SourceChange.QUERIES_REMOVED)
 
 
 class Verdict(enum.Enum):
@@ -27,6 +27,8 @@ class Verdict(enum.Enum):
 
     #: It has the same hash, or the source differs at most by new queries.
     SAME = enum.auto()
+    #: Its hash differs without an edit, so it reaches a value from the environment, which it may not use.
+    UNEDITED = enum.auto()
     #: Its `changed=` names a version that only one of the releases has.
     MARKED = enum.auto()
     #: Its `changed=` names an inactive version that both have, so they disagree about that version.
@@ -95,6 +97,7 @@ _TABLE: Final = {
         Verdict.UNMARKED: _REFUSE,
     },
     Occasion.REPLAY: {
+        Verdict.UNEDITED: _NOTICE,
         Verdict.MARKED: _NOTICE,
         Verdict.ADAPTED: _NOTICE,
         Verdict.ACCEPTED: _NOTICE,
@@ -108,6 +111,7 @@ _TABLE: Final = {
         Verdict.UNMARKED: _REFUSE_OR_ALLOW,
     },
     Occasion.MEMBER: {
+        Verdict.UNEDITED: _NOTICE,
         Verdict.MARKED: _NOTICE,
         Verdict.ADAPTED: _NOTICE,
         Verdict.ACCEPTED: _NOTICE,
@@ -184,10 +188,10 @@ class Pair:
         self.other = other
         self._source_change = mine.source.change_from(other.source)
         #: If so, hashes can differ only through the environment, or a wrong guess of the analysis.
-        self.has_same_commands = self._source_change in _HARMLESS_CHANGES
+        self.has_same_commands = self._source_change in (SourceChange.SAME, *_CHANGES_OF_QUERIES)
 
         #: The value of `accept_code` that errors suggest.
-        self.hash = _hash_of_successors(other) if mine.has_generated_code() else mine.code.pair_hash(other.code)
+        self.hash = _stable_hash(other, mine) if mine.stable_code else mine.code.pair_hash(other.code)
         #: The value that also keeps a state which has turned out to differ.
         self.state_hash = _state_hash(other, mine)
         #: Names the pair in a node's record, whichever fingerprints later processes compute.
@@ -208,8 +212,8 @@ class Pair:
         pair_hash = self.mine.code.pair_hash(self.other.code)
         has_other_source = _source_id(self.mine) != _source_id(self.other)
         for values, other_hash in (
-            ([policy.accept_code], _hash_of_successors(self.other)),
-            ([self.other.code.accepted], _hash_of_successors(self.mine)),
+            ([policy.accept_code], _stable_hash(self.other, self.mine)),
+            ([self.other.code.accepted], _stable_hash(self.mine, self.other)),
             (policy.accepted, self.source_hash),
         ):
             for one in [pair_hash, other_hash] if has_other_source else [pair_hash]:
@@ -256,14 +260,15 @@ class Pair:
     def by_markers(self, version: int, *, may_be_older: bool) -> dict[str, Verdict]:
         """Like `commands`, before `accept_code` is taken into account."""
         shared = self.mine.code.shared_commands(self.other.code, version)
-        return {name: self._classify(*bodies, version, may_be_older) for name, bodies in shared.items()}
+        return {name: self._classify(name, *bodies, version, may_be_older) for name, bodies in shared.items()}
 
-    def _classify(self, mine: Body, theirs: Body, active: int, may_be_older: bool) -> Verdict:
+    def _classify(self, name: str, mine: Body, theirs: Body, active: int, may_be_older: bool) -> Verdict:
         code, other = self.mine.code, self.other.code
-        if self.has_same_commands and not self.needs_downtime:
-            return Verdict.SAME
         if not mine.differs(theirs, active, is_same_python=code.python == other.python):
             return Verdict.UNKNOWN if mine.is_unknown else Verdict.SAME
+        if self._is_unedited(name, mine):
+            is_explained = mine.has_bytecode_hash or self._source_change in _CHANGES_OF_QUERIES
+            return Verdict.SAME if is_explained else Verdict.UNEDITED
 
         # Releases up to 0.5.0 do not tell markers from uses.
         their_marker = max(theirs.changed, default=0) if other.release else theirs.uses
@@ -276,12 +281,28 @@ class Pair:
             return Verdict.MARKED if is_for_new_version else Verdict.REVISED
         return Verdict.ADAPTED if is_for_new_version else Verdict.UNMARKED
 
+    def _is_unedited(self, name: str, body: Body) -> bool:
+        """Returns whether the source, or a node that has run both releases, shows that no edit has changed this hash."""
+        if self.needs_downtime:
+            return False
+        if self.has_same_commands:
+            return True
+
+        for step, before in ((self.mine.step, self.other), (self.other.step, self.mine)):
+            if step is not None and step.previous_source == before.source.id:
+                may_be_a_group = not body.by_version  # as in a long announcement
+                return not step.changed if may_be_a_group else name not in step.changed
+        return False
+
     def activation(self, version: int) -> dict[str, Verdict]:
         """Classifies the methods and defaults in which the releases would activate a version differently."""
-        names = self.mine.code.activation_changes(self.other.code, version)
-        if self.has_same_commands and not self.needs_downtime:
+        shared = self.mine.code.bodies(version).keys() & self.other.code.bodies(version).keys()
+        names = []
+        for name in self.mine.code.activation_changes(self.other.code, version):
             # The hash of a default is no guess: it is of the value that the activation stores.
-            names = [name for name in names if name.startswith(DEFAULT_PREFIX)]
+            is_certain = name.startswith(DEFAULT_PREFIX) or name not in shared
+            if is_certain or not self._is_unedited(name, self.mine.code.bodies(version)[name]):
+                names.append(name)
         return dict.fromkeys(names, self.verdict_without_marker)
 
     @property
@@ -371,16 +392,13 @@ def _source_id(release: Release) -> str:
     return release.source.id or release.code.id
 
 
-def _hash_of_successors(old: Release) -> str:
-    """Returns the `accept_code` for a new release whose fingerprint may differ at each start.
-
-    It cannot depend on the new source, because the user may write it there.
-    """
-    return short_hash(["after", _source_id(old)])
+def _stable_hash(old: Release, new: Release) -> str:
+    """Returns the `accept_code` for a new release whose fingerprint may differ at each start."""
+    return short_hash(["after", _source_id(old), new.stable_code])
 
 
 def _state_hash(old: Release, new: Release) -> str:
-    return short_hash(["state", old.id, "" if new.has_generated_code() else new.code.id])
+    return short_hash(["state", old.id, new.stable_code or new.code.id])
 
 
 def listed_commands(names: Iterable[str]) -> str:

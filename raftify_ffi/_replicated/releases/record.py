@@ -134,13 +134,13 @@ class Record:
         if accept_code:
             deployments.accepted = _with_acceptance(deployments.accepted, accept_code)
 
-        self.policy = Policy(release, refuses, accept_code)
-        self._update_policy()
-
         #: The last other release that has read this directory's state.
         self.previous = deployments.previous
         if self.last is not None and self.last.id != release.id:
             self.previous = self.last
+
+        self.policy = Policy(release.after(self.previous), refuses, accept_code)
+        self._update_policy()
 
         if self.last is not None and self.policy.pair(self.last).needs_downtime:
             contents.has_switched = True
@@ -346,7 +346,9 @@ class Record:
 
 
 def _run_of(release: Release, until: int | None) -> _Run:
-    return _Run(release.code, {}, release.source.within(_MAX_RUN_SOURCE_BYTES), release.id, until)
+    return _Run(
+        release.code, {}, release.source.within(_MAX_RUN_SOURCE_BYTES), release.id, release.stable_code, until=until
+    )
 
 
 def _remembered(items: list[str], item: str) -> list[str]:

@@ -30,13 +30,24 @@ def check_directory(record: Record, version: int | None, version_hash: str, snap
     where = "the one that this node ran before"
     if problems := comparison.problems():
         downtime = f'If you have stopped all nodes gracefully, use "{DOWNTIME_PREFIX}{pair.hash}"'
-        raise _refusal(where, problems, "" if comparison.of_schema else f"{_accept_advice(pair)}. {downtime}")
+        sentences = [] if comparison.of_schema else [_accept_advice(pair), downtime]
+        if _may_be_unrecorded(pair):
+            sentences.append(
+                "If this very release has already run here on raftify_ffi 0.6.0, which could not inspect it and so did "
+                f"not record it, delete {record.file}"
+            )
+        raise _refusal(where, problems, ". ".join(sentences))
 
     if version_hash and version is None:
         advice = (
             "raise the class's `version=`, and see what to mark with `raftify_cli rehearse --store NEW --against OLD`"
         )
         raise _refusal(where, [Change("it lacks the active version, or defines it differently", advice)], "")
+
+
+def _may_be_unrecorded(pair: Pair) -> bool:
+    is_uninspectable = any(body.is_unknown for _, _, bodies in pair.mine.code.classes for body in bodies.values())
+    return is_uninspectable and not pair.other.source.id
 
 
 def conflict_with_member(pair: Pair, member: int, start: Start, version: int, active: int) -> WrongDirectory | None:

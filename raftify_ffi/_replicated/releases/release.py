@@ -10,15 +10,26 @@ from msgspec.structs import replace
 
 from ..definition.interface import Interface
 from ..versions.schema import Schema, schema_of
-from .hashing.code_hashes import Fingerprint, short_hash
+from .hashing.code_hashes import Fingerprint, short_hash, shown_name
 from .source_digests import SourceDigests
 
 #: The engine's limit on an announcement, which is enough for about 250 commands.
 MAX_ANNOUNCED_BYTES: Final = 16 << 10
 #: The room that a fingerprint leaves for the ids of the release and of its source.
-_MIN_DETAILS_BYTES: Final = 128
+_MIN_DETAILS_BYTES: Final = 160
 #: Every chunk of an archive repeats the announcement.
 _MAX_ANNOUNCED_SOURCE_BYTES: Final = 4 << 10
+
+
+class Step(msgspec.Struct, frozen=True):
+    """What a node saw when it went from its previous release to this one.
+
+    A hash can depend on the environment. So this tells more about the edits than a comparison of two nodes.
+    """
+
+    previous_source: str
+    #: The commands whose hashes have changed, in any version.
+    changed: tuple[str, ...]
 
 
 class Release(msgspec.Struct):
@@ -29,28 +40,58 @@ class Release(msgspec.Struct):
     source: SourceDigests = SourceDigests()
     #: Covers the fingerprint and the source, and is the same at every start.
     id: str = ""
+    #: Stands for the fingerprint's id if a command reaches generated code, whose hash may differ in each process.
+    stable_code: str = ""
+    step: Step | None = None
 
     def __post_init__(self) -> None:
-        if self.id:
-            return
-        if not self.source.id:
-            self.id = self.code.id
-        elif self.has_generated_code():
-            self.id = self.source.id
-        else:
-            self.id = short_hash([self.code.id, self.source.id])
+        if not self.id:
+            code = self.stable_code or self.code.id
+            self.id = short_hash([code, self.source.id]) if self.source.id else code
 
-    def has_generated_code(self) -> bool:
-        """Returns whether a command reaches code that is in no file. Its hash may differ in each process."""
-        return bool(self.source.id) and self.code.has_bytecode_hashes()
+    def after(self, previous: Release | None) -> Release:
+        """Returns this release on a node that ran `previous` before."""
+        if previous is None or not previous.source.id:
+            return self
+
+        is_same_python = self.code.python == previous.code.python
+        changed = set()
+        for version in self.schemas:
+            before = previous.code.bodies(version)
+            for name, body in self.code.bodies(version).items():
+                if name in before and body.differs(before[name], version, is_same_python=is_same_python):
+                    changed.add(name)
+        return replace(self, step=Step(previous.source.id, tuple(sorted(changed))))
 
     def shortened(self, max_source_bytes: int) -> Release:
-        return Release(self.code, {}, self.source.within(max_source_bytes), self.id)
+        return Release(self.code, {}, self.source.within(max_source_bytes), self.id, self.stable_code)
 
 
 def release_of(interfaces: dict[int, Interface], code: Fingerprint, source: SourceDigests | None = None) -> Release:
     schemas = {version: schema_of(one.in_format(1)) for version, one in interfaces.items()}
-    return Release(code, schemas, source or SourceDigests())
+    source = source or SourceDigests()
+    has_generated_code = bool(source.id) and code.has_bytecode_hashes()
+    return Release(code, schemas, source, stable_code=_stable_code(code, source) if has_generated_code else "")
+
+
+def _stable_code(code: Fingerprint, source: SourceDigests) -> str:
+    """Replaces each hash of bytecode by the digests of the methods with that command's name.
+
+    It cannot cover the whole source, because `accept_code` depends on it, and may be written there.
+    """
+    texts = []
+    methods = set()
+    for _, _, bodies in code.classes:
+        for name, body in bodies.items():
+            if body.has_bytecode_hash:
+                methods.add(shown_name(name).rpartition(".")[2])
+            else:
+                texts.append(repr((name, body.by_version or body.source)))
+
+    for module in source.modules.values():
+        statements = module.statements or {}
+        texts += [digest for name, digest in statements.items() if name.rpartition(".")[2] in methods]
+    return short_hash(sorted(texts))
 
 
 class Start(enum.Enum):
@@ -76,6 +117,8 @@ class _Details(msgspec.Struct, frozen=True, omit_defaults=True):
     id: str = ""
     start: Start = Start.UNCHECKED
     source: SourceDigests = SourceDigests()
+    stable_code: str = ""
+    step: Step | None = None
 
 
 class _Announced(Fingerprint, frozen=True):
@@ -95,8 +138,15 @@ class Announcement(msgspec.Struct):
         code = code.within(MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES)
 
         room = MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES - len(msgspec.json.encode(code))
+        step = self.release.step
+        step_bytes = len(msgspec.json.encode({"step": step}))
+        if step_bytes <= room:
+            room -= step_bytes
+        else:
+            step = None
+
         source = self.release.source.within(min(room, _MAX_ANNOUNCED_SOURCE_BYTES))
-        details = _Details(self.release.id, self.start, source)
+        details = _Details(self.release.id, self.start, source, self.release.stable_code, step)
         announced = _Announced(code.python, code.classes, code.release, code.accepted, details)
         return msgspec.json.encode(announced).decode()
 
@@ -110,4 +160,4 @@ class Announcement(msgspec.Struct):
 
         code = Fingerprint(announced.python, announced.classes, announced.release, announced.accepted)
         details = announced.details
-        return cls(Release(code, {}, details.source, details.id), details.start)
+        return cls(Release(code, {}, details.source, details.id, details.stable_code, details.step), details.start)

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from .hashing.code_hashes import DEFAULT_PREFIX
 from .policy import Action, Occasion, Pair, listed_commands
 from .record import Record
 from .refusals import refused_replay
+
+_SAME_SOURCE: Final = (
+    "the source is the same, so a default or a constant probably comes from the environment. This is safe if no "
+    "command uses that value"
+)
 
 
 class _Replay(NamedTuple):
@@ -79,6 +84,8 @@ class ReplayedChanges:
             f"the code of {listed_commands(found)} has changed, and no snapshot covers the entries that the previous "
             f"code applied, so the new code replays them from index {first.at}"
         )
+        if action is Action.NOTICE and first.pair.has_same_commands:
+            return f"{text}; {_SAME_SOURCE}"
         if action is Action.NOTICE:
             return f"{text}; this is safe if the commands behave as before in the active version"
 
@@ -117,6 +124,8 @@ def members_text(members: dict[int, MemberDifferences], action: Action) -> str:
     text = (
         f"the code of {listed_commands(sorted(names))} differs from that on node{plural} {', '.join(map(str, nodes))}"
     )
+    if action is Action.NOTICE and all(members[member].pair.has_same_commands for member in nodes):
+        return f"{text}; {_SAME_SOURCE}"
     if action is Action.NOTICE:
         return f"{text}; this is expected during an upgrade, if the commands behave as before in the active version"
 

@@ -123,7 +123,32 @@ def test_hashes_that_differ_without_an_edit_refuse_nothing(
 
     assert outcome(Policy(new, True), Release(old.code), 1) == "XXXE."
     for mine, other in ((new, old), (old, new)):
-        assert outcome(Policy(mine, True), announced(other), 1) == "....."
+        assert outcome(Policy(mine, True), announced(other), 1) == ("..nn." if cause == "environment" else ".....")
+
+
+def test_members_with_different_environments_can_be_upgraded_one_by_one(
+    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unchanged = release(load(PROGRAM))
+    monkeypatch.setenv("TILL_LEVEL", "debug")
+    before = release(load(PROGRAM))
+    started(tmp_path, before)
+    harmless = started(tmp_path, release(load(PROGRAM + "PORT = 80"))).policy.release
+    harmful = release(load(PROGRAM, FEE)).after(before)
+
+    for upgraded, expected in ((harmless, "..nn."), (harmful, "XXXE.")):
+        for mine, other in ((upgraded, unchanged), (unchanged, upgraded)):
+            assert outcome(Policy(mine, True), announced(other), 1) == expected
+            assert bool(pair_of(mine, announced(other)).obstacles_to_rejoining(1, 1)) is (upgraded is harmful)
+
+
+def test_a_release_that_0_6_0_could_not_record_has_a_way_out(load: Load, tmp_path: Path) -> None:
+    record = started(tmp_path, Release(release(load(PROGRAM)).code))
+    unrecorded = release(load(PROGRAM, UNINSPECTABLE, FEE))
+    with pytest.raises(WrongDirectory, match=r"delete .*code\.json"):
+        started(tmp_path, unrecorded, 10)
+    record.file.unlink()
+    assert started(tmp_path, unrecorded, 10).start is Start.ORDINARY
 
 
 def test_an_edit_that_no_command_reaches_refuses_nothing(load: Load) -> None:
@@ -158,7 +183,7 @@ def test_an_edit_under_a_generated_wrapper_can_be_accepted(load: Load, tmp_path:
         started(tmp_path, imported(FEE), accept_code=code)
     started(tmp_path, imported())
     with pytest.raises(WrongDirectory):
-        started(tmp_path, imported(FEE))
+        started(tmp_path, imported({"+= cents": "+= 3 * cents"}), accept_code=code)
 
 
 def test_an_uninspectable_command_hides_no_edit(load: Load) -> None:
@@ -187,7 +212,7 @@ def test_only_its_own_hash_excuses_a_differing_replay(load: Load) -> None:
 def test_an_announcement_fits_and_older_releases_read_it(load: Load, count: int) -> None:
     source = release(load(PROGRAM + "".join(f"LIMIT_{number} = 1\n" for number in range(count)))).source
     bodies = {f"Till.c_{number:03}": Body("a" * 12, "b" * 12) for number in range(count)}
-    one = Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12), {}, source)
+    one = Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12), {}, source, stable_code="e" * 12)
 
     text = Announcement(one, Start.EMPTY_AGAIN).encode("downtime-" + "d" * 12)
     assert len(text.encode()) <= MAX_ANNOUNCED_BYTES
