@@ -139,12 +139,23 @@ class Record:
         if self.last is not None and self.last.id != release.id:
             self.previous = self.last
 
-        self.policy = Policy(release.after(self.previous), refuses, accept_code)
+        self.policy = Policy(self._release_as_seen_here(), refuses, accept_code)
         self._update_policy()
 
         if self.last is not None and self.policy.pair(self.last).needs_downtime:
             contents.has_switched = True
         self.start = self._kind_of_start()
+
+    def _release_as_seen_here(self) -> Release:
+        release = self._release.after(self.previous)
+        last, before = self.last, self._deployments.previous
+        if last is None or before is None or last.source.id != before.source.id:
+            return release
+
+        restart = last.after(before).step
+        if restart is None or not restart.changed or not release.source.id:
+            return release
+        return release.with_unstable(restart.changed)
 
     def _update_policy(self) -> None:
         deployments = self._deployments

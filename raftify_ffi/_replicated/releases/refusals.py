@@ -31,6 +31,11 @@ def check_directory(record: Record, version: int | None, version_hash: str, snap
     if problems := comparison.problems():
         downtime = f'If you have stopped all nodes gracefully, use "{DOWNTIME_PREFIX}{pair.hash}"'
         sentences = [] if comparison.of_schema else [_accept_advice(pair), downtime]
+        if sentences and record.policy.accept_code and not pair.mine.stable_code:
+            sentences.append(
+                "If this hash differs at each start, a default comes from the environment; first start the previous "
+                "release once more"
+            )
         if _may_be_unrecorded(pair):
             sentences.append(
                 "If this very release has already run here on raftify_ffi 0.6.0, which could not inspect it and so did "

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
@@ -40,7 +41,7 @@ class Release(msgspec.Struct):
     source: SourceDigests = SourceDigests()
     #: Covers the fingerprint and the source, and is the same at every start.
     id: str = ""
-    #: Stands for the fingerprint's id if a command reaches generated code, whose hash may differ in each process.
+    #: Stands for the fingerprint's id if a hash may differ in each process, as that of generated code does.
     stable_code: str = ""
     step: Step | None = None
 
@@ -63,6 +64,10 @@ class Release(msgspec.Struct):
                     changed.add(name)
         return replace(self, step=Step(previous.source.id, tuple(sorted(changed))))
 
+    def with_unstable(self, names: Collection[str]) -> Release:
+        """Returns this release on a node that has seen the hashes of these commands change without an edit."""
+        return replace(self, stable_code=_stable_code(self.code, self.source, names))
+
     def shortened(self, max_source_bytes: int) -> Release:
         return Release(self.code, {}, self.source.within(max_source_bytes), self.id, self.stable_code)
 
@@ -74,8 +79,8 @@ def release_of(interfaces: dict[int, Interface], code: Fingerprint, source: Sour
     return Release(code, schemas, source, stable_code=_stable_code(code, source) if has_generated_code else "")
 
 
-def _stable_code(code: Fingerprint, source: SourceDigests) -> str:
-    """Replaces each hash of bytecode by the digests of the methods with that command's name.
+def _stable_code(code: Fingerprint, source: SourceDigests, unstable: Collection[str] = ()) -> str:
+    """Replaces each unstable hash, and each of bytecode, by the digests of the methods with that command's name.
 
     It cannot cover the whole source, because `accept_code` depends on it, and may be written there.
     """
@@ -83,7 +88,7 @@ def _stable_code(code: Fingerprint, source: SourceDigests) -> str:
     methods = set()
     for _, _, bodies in code.classes:
         for name, body in bodies.items():
-            if body.has_bytecode_hash:
+            if body.has_bytecode_hash or name in unstable:
                 methods.add(shown_name(name).rpartition(".")[2])
             else:
                 texts.append(repr((name, body.by_version or body.source)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -140,6 +141,24 @@ def test_members_with_different_environments_can_be_upgraded_one_by_one(
         for mine, other in ((upgraded, unchanged), (unchanged, upgraded)):
             assert outcome(Policy(mine, True), announced(other), 1) == expected
             assert bool(pair_of(mine, announced(other)).obstacles_to_rejoining(1, 1)) is (upgraded is harmful)
+
+
+def test_an_edit_can_be_accepted_although_a_default_differs_in_each_process(load: Load, tmp_path: Path) -> None:
+    def start(*edits: dict[str, str], code: str = "") -> None:
+        module = load(PROGRAM, {'os.getenv("TILL_LEVEL", "info")': "__name__"}, *edits)
+        started(tmp_path, release(module), accept_code=code)
+
+    start()
+    with pytest.raises(WrongDirectory, match="start the previous release once more"):
+        start(FEE, code="0" * 12)
+    start()
+    with pytest.raises(WrongDirectory) as caught:
+        start(FEE)
+    (code,) = re.findall(r'accept_code="(\w+)"', str(caught.value))
+
+    with pytest.raises(WrongDirectory):
+        start(MORE_CENTS, code=code)
+    start(FEE, code=code)
 
 
 def test_a_release_that_0_6_0_could_not_record_has_a_way_out(load: Load, tmp_path: Path) -> None:
