@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from .._ffi.library import is_development_build
 from . import _cluster, _options, _render, _status
+from ._activation import ActivationWatch
 from ._exit import CliError
 from ._library_format import describe_format, format_of
+
+if TYPE_CHECKING:
+    from .._client.client import RaftServiceClient
 
 
 @click.group(invoke_without_command=True, short_help="Show the version of the package, or of the state machine.")
@@ -94,9 +99,16 @@ def version_set(addr: str, number: int, force: bool, timeout: float, output: str
     """Activate VERSION of the cluster's state machine, on all members at the same log entry.
 
     Every member must run an application that supports it, and their states must not differ. Activation
-    cannot be undone.
+    cannot be undone. While the nodes convert their state, this shows their progress, and waits beyond --timeout.
     """
-    _cluster.change(addr, timeout, lambda client: client.set_version(number, force=force, timeout=timeout))
+
+    def activate(client: RaftServiceClient) -> Awaitable[None]:
+        return client.set_version(number, force=force, timeout=timeout)
+
+    watch = ActivationWatch(_cluster.split_addrs([addr]), number, timeout)
+    leader = _cluster.change(addr, timeout, lambda client: watch.follow(activate(client)))
+    if leader is not None:
+        _cluster.change(leader, timeout, activate)  # only a reply proves it, and repeating it is harmless
     _render.say(output, f"version {number} is active", {"version": number})
 
 
