@@ -60,12 +60,13 @@ async def open_code_watch(
     Raises `WrongDirectory` if this release must not follow the last one.
     """
     failures: dict[str, Exception] = {}
-    code = fingerprint_of(machine.declared, failures)
+    reached_files: dict[str, str] = {}
+    code = fingerprint_of(machine.declared, failures, reached_files)
     if not code.classes:
         return None
 
     contents = read_record(directory)
-    source = await in_thread(lambda: source_digests_of(machine.declared, contents.last_source))
+    source = await in_thread(lambda: source_digests_of(machine.declared, contents.last_source, reached_files))
     release = release_of(machine.declared, code, source)
     refuses = config.changed_code == "refuse"
     record = Record(directory, contents, release, refuses=refuses, accept_code=config.accept_code or "")

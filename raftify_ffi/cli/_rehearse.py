@@ -93,15 +93,22 @@ def _notes(changes: Review | None, found: Rehearsal | None) -> list[str]:
         names = ", ".join(f"`{name}`" for name in changes.shared_modules)
         notes.append(f"Both releases use the same copy of {names}, so no edit there can show.")
     notes += [f"`{name}` cannot be inspected, so it may lack a marker." for name in changes.uninspected]
+    if changes.has_other_values and not changes.edits:
+        notes.append("The source is the same, but a command may use a value that differs, such as a setting.")
     if changes.unknown_source:
         notes.append(f"The source cannot be compared, because {changes.unknown_source}.")
 
-    if found is None and (changes.edits or changes.unknown_source):
+    if found is None and (changes.edits or changes.unknown_source or changes.has_other_values):
         notes.append(
-            "Only a replay shows whether the commands behave as before. Run this again with the "
-            "directory of a running node: raftify_cli rehearse DIR --store … --against …"
+            "Only a replay shows whether the commands behave as before. Besides this check, run one "
+            "with the directory of a running node: raftify_cli rehearse DIR --store … --against …"
         )
-    if found is not None and found.difference is None and changes.problems:
+    if found is None or found.difference is not None:
+        return notes
+
+    if changes.edits:
+        notes.append("This covers only the calls in the log, so run `raftify_cli verify` after the first node too.")
+    if changes.problems:
         note = 'A marker is missing, so a node with changed_code="refuse" would not start.'
         if changes.accept_code:
             note += f' If the commands behave as before, set accept_code="{changes.accept_code}".'

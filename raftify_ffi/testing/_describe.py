@@ -41,8 +41,10 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     if machine is None:
         return Described(versions, file, files)
 
-    declared = machine.declared
-    release = release_of(declared, fingerprint_of(declared), source_digests_of(declared))
+    reached_files: dict[str, str] = {}
+    code = fingerprint_of(machine.declared, reached_files=reached_files)
+    source = source_digests_of(machine.declared, reached_files=reached_files)
+    release = release_of(machine.declared, code, source)
     return Described(versions, file, files, release, dict(machine.obstacles))
 
 

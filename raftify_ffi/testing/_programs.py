@@ -89,5 +89,21 @@ def shared_modules(new: Described, old: Described) -> list[str]:
     return sorted(_shared_files(new, old).keys() & {source.module_name, *source.modules})
 
 
+def edited_plugins(new: Described, old: Described) -> list[str]:
+    """Returns the modules that differ, and that were imported in a way that the source digests miss."""
+    covered: set[str] = set()
+    for release in (new.release, old.release):
+        if release is None or not release.source.id:
+            return []
+        covered.update([release.source.module_name, *release.source.modules])
+
+    others = (new.files.keys() | old.files.keys()) - covered - _shared_files(new, old).keys()
+    return [name for name in sorted(others) if _digest(new.files.get(name)) != _digest(old.files.get(name))]
+
+
+def _digest(file: str | None) -> str:
+    return digest_module(b"" if file is None else Path(file).read_bytes()).digest
+
+
 def _shared_files(one: Described, other: Described) -> dict[str, str]:
     return {module: file for module, file in one.files.items() if other.files.get(module) == file}

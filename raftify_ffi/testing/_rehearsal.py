@@ -17,7 +17,7 @@ from .._replicated.api.nodes import Change, Comparison, Policy, Verdict
 from .._replicated.api.stored import shown
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
-from ._programs import check_own_modules, locate, shared_modules
+from ._programs import check_own_modules, edited_plugins, locate, shared_modules
 from ._replay_log import Replayed, ReplayLog
 from ._states import contrasted
 from ._worker import Setup
@@ -83,6 +83,8 @@ class Review:
     #: The edits of the source, and why they are unknown if they are.
     edits: list[str]
     unknown_source: str
+    #: Whether the analysis sees a difference that is not in the source of the commands.
+    has_other_values: bool
     #: The modules that both releases import from the same file.
     shared_modules: list[str]
     #: The commands for which the analysis cannot tell whether they need a marker.
@@ -128,11 +130,13 @@ def review(new: Described, old: Described, accept_code: str | None = None, activ
     problems = comparison.problems() + obstacles
     can_accept = problems and not (comparison.of_schema or obstacles)
     verdicts = pair.commands(active, may_be_older=False)
+    unnoticed = [f"the module `{name}` was edited, which nodes do not notice" for name in edited_plugins(new, old)]
     return Review(
         marked,
         problems,
         accept_code=comparison.hash if can_accept else None,
-        edits=pair.edits(),
+        edits=pair.edits() + unnoticed,
+        has_other_values=pair.has_same_commands and new.release.code.id != old.release.code.id,
         unknown_source=new.release.source.unknown_reason or old.release.source.unknown_reason,
         shared_modules=shared_modules(new, old),
         uninspected=[name for name, verdict in verdicts.items() if verdict is Verdict.UNKNOWN],
@@ -190,7 +194,8 @@ def _checkpoints(recording: Recording) -> list[int]:
     """Returns the command counts after which to compare states. Later commands may overwrite a difference."""
     size = sum(os.fstat(file).st_size for file in (recording.snapshot, recording.commands) if file >= 0)
     step = 1 + recording.count * size // _CHECKPOINT_BUDGET_BYTES
-    return [*range(0, recording.count, step), recording.count]
+    numbers = [*range(0, recording.count, step), recording.count]
+    return [*numbers, recording.count + 1] if recording.changes else numbers
 
 
 def _compare(recording: Recording, pairs: list[_Pair], states_at: list[int]) -> Rehearsal:
@@ -285,6 +290,8 @@ def _difference_at(recording: Recording, pair: _Pair, number: int) -> Difference
     mine, theirs = pair.replay(ReplayLog(recording, number, details=True))
     first = theirs if theirs.stopped and not mine.stopped else mine
     index, command = first.index, _command(first.command)
+    if any(index == change.index for change in recording.changes):
+        command = "the activation of a version"
     if mine.stopped != theirs.stopped:
         told = [
             f"a node would stop {where}: {run.stopped}" for run, where in ((mine, here), (theirs, there)) if run.stopped

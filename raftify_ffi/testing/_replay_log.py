@@ -26,7 +26,8 @@ class ReplayLog(msgspec.Struct, frozen=True, tag=True):
     recording: Recording
     #: The number of commands to apply.
     until: int
-    #: The command counts after which to checksum the state, in ascending order.
+    #: The command counts after which to checksum the state, in ascending order. Activations
+    #: that follow the last command count as one more.
     states_at: list[int] = []
     #: Whether to report the last command's outcome as text, along with its changes.
     details: bool = False
@@ -100,7 +101,7 @@ async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
     changes = deque(request.recording.changes)
 
     async def record_state(number: int) -> None:
-        if number not in wanted:
+        if number not in wanted or done.stopped:
             return
         done.states.append(hashlib.sha256(repr(await _state_of(alone)).encode("utf-8", "replace")).digest())
         if alone.machine is not None:
@@ -153,6 +154,12 @@ async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
     done.outcomes = bytes(outcomes)
     if request.until >= request.recording.count:
         await activate_before(sys.maxsize)
+        await record_state(request.recording.count + 1)
+
+    reports_activation = request.details and request.until > request.recording.count
+    if reports_activation and request.recording.changes and not done.stopped:
+        done.index = request.recording.changes[-1].index
+        done.changed = await _state_of(alone)
 
 
 async def _state_of(alone: Alone) -> State:

@@ -42,6 +42,9 @@ class ModuleDigests(msgspec.Struct, frozen=True, omit_defaults=True):
     checksum: str = ""
     #: The names of the statements that are queries.
     queries: tuple[str, ...] = ()
+    #: A digest of each imported name that at most queries use, and `digest` without those.
+    query_imports: tuple[str, ...] = ()
+    without_query_imports: str = ""
     #: What it imports, such as `shop.rules`, `..rules.FEE` or `shop.*`.
     imports: tuple[str, ...] = ()
     #: The names in its `__all__`.
@@ -53,9 +56,10 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
 
     #: Covers everything. Empty if the source is unknown.
     id: str = ""
-    #: Covers everything but the queries.
+    #: Covers everything but `queries`.
     without_queries: str = ""
-    #: A digest of each query. None if a short form has no room for them.
+    #: A digest of each query that overrides nothing, and of each import that only queries need.
+    #: None if a short form has no room for them.
     queries: tuple[str, ...] | None = None
     #: The names of the class and of its module.
     class_name: str = ""
@@ -110,7 +114,7 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
             short = SourceDigests(self.id, self.without_queries, self.queries)
             return short if _size(short) <= max_bytes else SourceDigests(self.id)
 
-        modules = {}
+        modules: dict[str, ModuleDigests] = {}
         for name, module in self.modules.items():
             summary = ModuleDigests(module.digest)
             room -= _size({name: summary})

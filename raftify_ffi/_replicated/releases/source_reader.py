@@ -25,10 +25,12 @@ from .source_digests import OWN_MODULE, ModuleDigests, SourceDigests
 from .source_syntax import digest_module, digest_of
 
 _MAIN_MODULES: Final = ("__main__", "__mp_main__")
+#: Pairs of a module's name and its file.
+_Files = tuple[tuple[str, str], ...]
 
 #: Guards the caches. Some versions of Python also cannot parse in two threads at once.
 _LOCK: Final = threading.Lock()
-_BY_CLASS: Final[WeakKeyDictionary[type[Any], SourceDigests]] = WeakKeyDictionary()
+_BY_CLASS: Final[WeakKeyDictionary[type[Any], dict[_Files, SourceDigests]]] = WeakKeyDictionary()
 _BY_FILE: Final[dict[str, ModuleDigests]] = {}
 
 
@@ -47,22 +49,28 @@ class _Location(NamedTuple):
     module: ModuleType | None = None
 
 
-def source_digests_of(interfaces: dict[int, Interface], known: SourceDigests | None = None) -> SourceDigests:
-    """Digests the source of a class. Files that are the same as in `known` are not parsed again."""
+def source_digests_of(
+    interfaces: dict[int, Interface], known: SourceDigests | None = None, reached_files: dict[str, str] | None = None
+) -> SourceDigests:
+    """Digests the source of a class. Files that are the same as in `known` are not parsed again.
+
+    Equal digests overrule the analysis. So they also cover its `reached_files`, however those were imported.
+    """
     classes = []
     for _, interface in sorted(interfaces.items(), reverse=True):
         classes += [interface.cls, *(part.cls for part in interface.parts.values())]
 
-    root = classes[0]
+    reached = tuple(sorted((reached_files or {}).items()))
     with _LOCK:
+        cached = _BY_CLASS.setdefault(classes[0], {})
         try:
-            if root not in _BY_CLASS:
-                _BY_CLASS[root] = _Reader(classes, known or SourceDigests()).read()
+            if reached not in cached:
+                cached[reached] = _Reader(classes, known or SourceDigests()).read(reached)
         except _UnknownSource as error:
             return SourceDigests(unknown_reason=str(error))
         except Exception as error:  # an import hook may raise anything, and the node must still start
             return SourceDigests(unknown_reason=f"reading it raised {error!r}")
-        return _BY_CLASS[root]
+        return cached[reached]
 
 
 class _Reader:
@@ -78,21 +86,32 @@ class _Reader:
         file = globals_of(sys.modules.get(cls.__module__)).get("__file__")
         return is_application(cls.__module__, file, self._packages)
 
-    def read(self) -> SourceDigests:
+    def read(self, reached: _Files) -> SourceDigests:
         roots = [_location_of_class(cls) for cls in self._classes]
-        modules = self._read_modules(roots)
+        modules = self._read_modules(roots + [_location_of_file(*one) for one in reached])
+        with_classes = {OWN_MODULE, *(root.name for root in roots)}
+        overrides = self._overrides()
 
         # One module may define several classes, so it matters which of them run.
         texts = [cls.__qualname__ for cls in self._classes]
         queries = []
         for key, module in sorted(modules.items()):
-            texts += [key, module.digest]
-            statements = module.statements or {}
-            queries += [digest_of([key, name, statements[name]])[:8] for name in module.queries]
+            if key in with_classes:
+                texts += [key, module.without_query_imports]
+                queries += [digest_of([key, one])[:8] for one in module.query_imports]
+            else:
+                texts += [key, module.digest]
+
+            for name in module.queries:
+                digest = digest_of([key, name, (module.statements or {})[name]])[:8]
+                if name in overrides:
+                    texts.append(digest)
+                else:
+                    queries.append(digest)
         queries.sort()
 
         return SourceDigests(
-            id=digest_of(texts + queries),
+            id=digest_of([*texts, *queries, *(modules[key].digest for key in sorted(modules))]),
             without_queries=digest_of(texts),
             queries=tuple(queries),
             class_name=self._classes[0].__qualname__ if roots else "",
@@ -100,6 +119,16 @@ class _Reader:
             modules=modules,
             has_all_modules=True,
         )
+
+    def _overrides(self) -> set[str]:
+        """Returns the attributes that hide inherited ones, and so change the commands that use them."""
+        found = set()
+        for cls in self._classes:
+            inherited: set[str] = set()
+            for base in reversed(cls.__mro__):
+                found |= {f"{base.__qualname__}.{name}" for name in inherited.intersection(vars(base))}
+                inherited.update(vars(base))
+        return found
 
     def _read_modules(self, roots: list[_Location]) -> dict[str, ModuleDigests]:
         self._pending += roots
@@ -184,10 +213,14 @@ def _location_of_class(cls: type[Any]) -> _Location:
         current = getattr(current, name, None)
     if current is not cls:
         raise _UnknownSource(f"`{cls.__name__}` is not the class that `{cls.__module__}` now defines")
+    return _location_of_file(location.name, location.file)
 
-    if location.name in _MAIN_MODULES:
+
+def _location_of_file(name: str, file: str) -> _Location:
+    location = _imported(name) or _Location(name, file, None, [])
+    if name in _MAIN_MODULES:
         spec = globals_of(location.module).get("__spec__")
-        return location._replace(name=spec.name if spec else Path(location.file).stem)
+        return location._replace(name=spec.name if spec else Path(file).stem)
     return location
 
 

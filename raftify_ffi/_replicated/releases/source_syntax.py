@@ -7,6 +7,7 @@ Python. Nodes store digests, so a change to their computation would look like an
 from __future__ import annotations
 
 import ast
+import copy
 import hashlib
 import itertools
 import warnings
@@ -36,7 +37,7 @@ def digest_module(data: bytes) -> ModuleDigests:
             warnings.filterwarnings("ignore", module=_FILE_NAME)  # the import shows them
             tree = ast.parse(data, _FILE_NAME)
     except (SyntaxError, ValueError):  # an extension module, or one for another Python
-        return ModuleDigests(checksum, checksum=checksum)
+        return ModuleDigests(checksum, checksum=checksum, without_query_imports=checksum)
 
     digester = _Digester()
     digester.add_block(tree.body, "")
@@ -51,16 +52,27 @@ class _Digester:
         self._query_decorators = {"query"}
         self._imports: set[str] = set()
         self._exports: list[str] = []
+        #: The name that each top-level import binds, by its digest.
+        self._bound_names: dict[str, str] = {}
+        self._tokens_outside_queries: set[str] = set()
 
     def result(self, checksum: str) -> ModuleDigests:
+        query_imports = {digest for digest, name in self._bound_names.items() if not self._is_needed(name)}
         return ModuleDigests(
             digest=digest_of(self._in_order),
             statements={name: digest_of(digests)[:8] for name, digests in self._by_name.items()},
             checksum=checksum,
             queries=tuple(self._queries),
+            query_imports=tuple(sorted(query_imports)),
+            without_query_imports=digest_of(one for one in self._in_order if one not in query_imports),
             imports=tuple(sorted(self._imports)),
             exports=tuple(self._exports),
         )
+
+    def _is_needed(self, imported: str) -> bool:
+        """Returns whether an imported name may matter to anything but a query."""
+        may_hide_another = imported == "*" or imported in self._by_name
+        return may_hide_another or f"${imported}" in self._tokens_outside_queries
 
     def add_block(self, block: list[Any], prefix: str) -> None:
         """`prefix` names the enclosing classes, as in `Hotel.`."""
@@ -70,11 +82,21 @@ class _Digester:
             name = prefix + _name_of(statement)
             if isinstance(statement, _COMPOUND) and name != _MAIN_BLOCK:
                 self._add_compound(statement, name, prefix)
+            elif name == IMPORTS:
+                self._add_import(statement)
             elif prefix and self._is_query(statement) and name not in self._by_name:
                 self._queries.append(name)
                 self._add(name, statement)
             else:
                 self._in_order.append(self._add(name, statement))
+
+    def _add_import(self, statement: ast.Import | ast.ImportFrom) -> None:
+        for alias in statement.names:
+            single = copy.copy(statement)
+            single.names = [alias]
+            digest = self._add(IMPORTS, single)
+            self._in_order.append(digest)
+            self._bound_names[digest] = alias.asname or alias.name.partition(".")[0]
 
     def _add_compound(self, statement: ast.AST, name: str, prefix: str) -> None:
         header = [value for field, value in ast.iter_fields(statement) if value and field not in _BLOCKS]
@@ -87,7 +109,11 @@ class _Digester:
             self._in_order.append(f"end of {field}")
 
     def _add(self, name: str, tree: Any) -> str:
-        digest = digest_of(self._tokens(tree))
+        tokens = self._tokens(tree)
+        if name not in self._queries:
+            self._tokens_outside_queries.update(tokens)
+
+        digest = digest_of(tokens)
         self._by_name.setdefault(name, []).append(digest)
         if name.startswith("__all__") and isinstance(tree, ast.AST):
             constants = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))

@@ -120,6 +120,17 @@ class Item:
 
 
 @pytest.mark.deep
+async def test_states_are_compared_after_a_final_activation(load: Load, tmp_path: Path) -> None:
+    old, new = (
+        load(PROGRAM, SECOND, {"#more": f"@on_activation(2)\n    def fill(self) -> None: self.value = {value}"})
+        for value in (10, 11)
+    )
+    await run(tmp_path, load(PROGRAM), old, shutdown_snapshot_timeout=0)
+    found = difference(rehearse(tmp_path, new, old, "node-1"))
+    assert found["command"] == "the activation of a version" and "Counter.value is 11 in" in found["text"]
+
+
+@pytest.mark.deep
 async def test_an_activation_after_the_last_command_counts(load: Load, tmp_path: Path) -> None:
     first = load(PROGRAM)
     second = load(PROGRAM, SECOND, RESET, {"command()": "command(since=2)"})

@@ -101,4 +101,21 @@ def price(net): return net + settings.fee
 """
     write(releases, rules=rules)
     found = answer(rehearse(releases, NEW_FILE, OLD_FILE))
-    assert (found["unmarked"], found["edits"], found["notes"]) == ([], [], [])
+    assert (found["unmarked"], found["edits"]) == ([], [])
+    assert "a value that differs" in found["notes"][0]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("target", "exit_code", "edit"),
+    [
+        ("rules", 1, "`outlet.rules.FEE` was edited"),
+        ("plugin", 0, "the module `outlet.rules` was edited, which nodes do not notice"),
+    ],
+)
+def test_a_module_that_is_imported_by_a_call_is_compared(
+    releases: Path, target: str, exit_code: int, edit: str
+) -> None:
+    write(releases, f"import importlib\n{target} = importlib.import_module('outlet.rules')")
+    done = rehearse(releases, "outlet.billing", OLD_FILE)
+    assert (done.returncode, json.loads(done.stdout)["edits"]) == (exit_code, [edit])

@@ -17,6 +17,7 @@ import msgspec
 import pytest
 
 from raftify_ffi._replicated.machine.machine import machine_of
+from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.releases.source_digests import SourceChange, SourceDigests, listed_edits
 from raftify_ffi._replicated.releases.source_reader import source_digests_of
 from raftify_ffi._replicated.releases.source_syntax import digest_module
@@ -108,7 +109,10 @@ def imported(root: Path | str) -> Iterator[Any]:
 
 
 def of_class(cls: Any, known: SourceDigests | None = None) -> SourceDigests:
-    return source_digests_of(machine_of(cls()).declared, known)
+    versions = machine_of(cls()).declared
+    reached_files: dict[str, str] = {}
+    fingerprint_of(versions, reached_files=reached_files)
+    return source_digests_of(versions, known, reached_files)
 
 
 def digests(root: Path | str, known: SourceDigests | None = None) -> SourceDigests:
@@ -199,14 +203,43 @@ async def run(a, /, *b, c=None, **d):
 @pytest.mark.parametrize("decorator", ["@query", "@query()", "@read"])
 def test_an_added_query_shows_in_a_short_form(old: SourceDigests, tmp_path: Path, decorator: str) -> None:
     new = digests(write(tmp_path / "new", {"#method": QUERY.replace("@query", decorator)}))
-    assert new.change_from(old.within(100)) is SourceChange.QUERIES_ADDED
-    assert old.change_from(new.within(100)) is SourceChange.QUERIES_REMOVED
+    assert new.change_from(old.within(120)) is SourceChange.QUERIES_ADDED
+    assert old.change_from(new.within(120)) is SourceChange.QUERIES_REMOVED
 
 
 @pytest.mark.parametrize("edits", [{"19": "21"}, {"return self.total": "return 0"}, {"def get": "def show"}])
 def test_an_added_query_hides_no_other_edit(old: SourceDigests, tmp_path: Path, edits: dict[str, str]) -> None:
     new = digests(write(tmp_path / "new", {"#method": QUERY} | edits))
     assert new.change_from(old) is SourceChange.EDITED
+
+
+def test_an_added_query_may_bring_its_imports(old: SourceDigests, tmp_path: Path) -> None:
+    edits = {"#method": f"{QUERY} + floor(1)", "as read": "as read, Refused\nfrom math import floor"}
+    new = digests(write(tmp_path / "new", edits))
+    assert new.change_from(old) is SourceChange.QUERIES_ADDED
+
+    used_by_command = digests(write(tmp_path / "other", edits | {"import floor": "import floor, ceil as net"}))
+    assert used_by_command.change_from(old) is SourceChange.EDITED
+
+
+@pytest.mark.parametrize("owner", ["Mixin(Replicated)", "Other(Mixin, Billing)"])
+def test_a_query_that_overrides_a_method_is_an_edit(tmp_path: Path, owner: str) -> None:
+    classes = {"class Other(Billing)": "class Mixin(Replicated): ...\nclass Other(Mixin, Billing)"}
+    override = {f"{owner}: ...": f"{owner}:\n    {QUERY.replace('get', 'show')}"}
+    with imported(write(tmp_path / "old", classes)) as module:
+        old = of_class(module.Other)
+    with imported(write(tmp_path / "new", classes | override)) as module:
+        new = of_class(module.Other)
+    assert new.change_from(old) is old.change_from(new) is SourceChange.EDITED
+
+
+@pytest.mark.parametrize("then", ["", "del sys.modules['outlet.unused']"])
+def test_a_module_that_only_the_analysis_reaches_is_covered(tmp_path: Path, then: str) -> None:
+    loading = f"import importlib, sys\nloaded = importlib.import_module('outlet.unused')\n{then}"
+    edits = {"+= net": "+= loaded.RATE", "as read": f"as read\n{loading}"}
+    old = digests(write(tmp_path / "old", edits))
+    new = digests(write(tmp_path / "new", edits | {"110": "0"}))
+    assert new.edits_from(old) == ["`outlet.unused.RATE` was edited"]
 
 
 def test_a_short_form_fits_and_names_no_wrong_edit(old: SourceDigests, tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from ...._util.imported_files import globals_of
 from ...._util.module_origins import is_application
 from ...codec.added_values import types_within
 from ...codec.annotations import Kind
@@ -29,6 +30,8 @@ class Application:
         self._owned: dict[str | None, bool] = {}
         self.interface = interface = versions[-1]
         self.root = interface.cls
+        #: The files of the application's modules that the analysis has looked at, by module name.
+        self.reached_files: dict[str, str] = {}
         self.oldest = versions[0].version
         #: The root class and those of its parts, each with its name in the log.
         self.owners = {interface.cls: interface.name} | {one.cls: one.kind for one in interface.parts.values()}
@@ -76,9 +79,16 @@ class Application:
         for one in inner:
             self._collect(one)
 
+    def note_globals(self, names: dict[str, Any]) -> None:
+        """Adds a module to `reached_files`. If it was loaded from a path, `sys.modules` may lack it."""
+        module, file = names.get("__name__"), names.get("__file__")
+        if module and file and is_application(module, file, self._packages):
+            self.reached_files[module] = file
+
     def owns(self, module: str | None) -> bool:
         """Returns whether a module belongs to the application."""
         if module not in self._owned:
+            self.note_globals(globals_of(sys.modules.get(module or "")))
             file = getattr(sys.modules.get(module or ""), "__file__", None)
             self._owned[module] = is_application(module or "", file, self._packages)
         return self._owned[module]

@@ -199,6 +199,7 @@ class Walk:
     # ---- source ------------------------------------------------------------------------------------------------------
 
     def _source_of(self, function: types.FunctionType, owner: type[Any] | None) -> str:
+        self._application.note_globals(function.__globals__)
         tree = self._application.once(syntax_of, function)
         if not tree:
             self._has_source = False
@@ -266,6 +267,7 @@ class Walk:
         return self.refer(names.get(name), None) or self._definition(names, name)
 
     def _definition(self, names: dict[str, Any], name: str) -> str:
+        self._application.note_globals(names)
         source = self._application.once(_source_of_module, names)
         if source is None or (id(names), name) in self._constants:
             return name

@@ -43,8 +43,15 @@ _T = TypeVar("_T")
 _F = TypeVar("_F")
 
 
-def fingerprint_of(interfaces: dict[int, Interface], failures: dict[str, Exception] | None = None) -> Fingerprint:
-    """Adds to `failures` why a command could not be inspected. Its hash is then unknown."""
+def fingerprint_of(
+    interfaces: dict[int, Interface],
+    failures: dict[str, Exception] | None = None,
+    reached_files: dict[str, str] | None = None,
+) -> Fingerprint:
+    """Adds to `failures` why a command could not be inspected. Its hash is then unknown.
+
+    Adds to `reached_files` the modules whose code the hashes cover.
+    """
     failures = {} if failures is None else failures
     classes = []
     for cls in dict.fromkeys(one.cls for one in interfaces.values()):
@@ -52,6 +59,8 @@ def fingerprint_of(interfaces: dict[int, Interface], failures: dict[str, Excepti
         application = Application([interfaces[version] for version in sorted(versions)])
         if bodies := _Hasher(application, failures).bodies():
             classes.append((min(versions), max(versions), bodies))
+        if reached_files is not None:
+            reached_files.update(application.reached_files)
     return Fingerprint(_PYTHON, classes, Fingerprint(_PYTHON, classes).id)
 
 
