@@ -1,6 +1,8 @@
 """Ten generated releases are deployed to three nodes under writes, with old clients, a watch, crashes, rollbacks,
 recoveries and restored backups. Each release is either rejected before it changes anything, or every node and client agrees
 with a model. A correctly marked release is never rejected.
+
+In between, harmful releases get past the analysis. They must leave the majority's data right.
 """
 
 from __future__ import annotations
@@ -19,11 +21,24 @@ import msgspec
 import pytest
 
 from raftify_ffi import MembershipError, RaftError, RaftServiceClient, Refused, WrongDirectory
+from raftify_ffi._ffi.offline import inspect
 from support.harness import QUICK_ELECTIONS, LoopCluster, LoopNode, peer_list
 from support.polling import TIMEOUT, until
-from support.replicated.generated_releases import MIGRATIONS, Edit, Model, fee_of, next_edit, source_of, version_of
+from support.replicated.generated_releases import (
+    HARMFUL,
+    MIGRATIONS,
+    REFACTORINGS,
+    Edit,
+    Model,
+    fee_of,
+    harmful_edit,
+    next_edit,
+    source_of,
+    version_of,
+)
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
+from support.replicated.verified import compare_all
 from support.running.cli_runner import answer, raftify_cli
 
 
@@ -206,7 +221,7 @@ class Operator:
         nodes = self._draws.sample(self.cluster.nodes, 3)
         if self._happens(0.2):
             await self._recover()
-            if edit.kind != "refactor":
+            if edit.kind not in REFACTORINGS:
                 await self._forget_marker(nodes[0], release.edits)
             self.cluster.release = previous
             await self.cluster.start()
@@ -215,7 +230,7 @@ class Operator:
             if edit.kind == "refactor":
                 error = await self._expect_rejection(nodes[0], release)
                 release = release._replace(accept_code=re.findall(r'accept_code="(\w+)"', error)[0])
-            elif self._happens(0.4):
+            elif edit.kind not in REFACTORINGS and self._happens(0.4):
                 await self._forget_marker(nodes[0], release.edits)
             if self._happens(0.25):
                 for node, one in [(nodes[0], release), (nodes[1], release), (nodes[0], previous), (nodes[1], previous)]:
@@ -233,9 +248,71 @@ class Operator:
             await self._activate()
             await self._check_nodes()
 
+    async def try_harmful_release(self) -> None:
+        deploy = self._draws.choice([self.deploy_after_crash, self.deploy_to_canary])
+        await deploy(self._draws.choice(HARMFUL))
+
+    def _harmful_release(self, kind: str) -> Release:
+        edits = self._releases[-1].edits
+        print(kind)
+        return self._release_of([*edits, harmful_edit(edits, kind)])
+
+    async def _put_on(self, node: LoopNode[Any]) -> None:
+        release = self._releases[-1]
+        await node.raft.call(release.module.Shop.put, 0, 5, release.module.State.HELD, "plain")
+        self._clients.model.put(release.edits, 0, 5, "held", "plain")
+
+    async def deploy_after_crash(self, kind: str) -> None:
+        """Every node that would replay a command with the harmful release refuses to start."""
+        cluster = self.cluster
+        index_before = (await cluster.wait_settled()).status.last_index
+        await self._put_on(cluster[1])
+        await compare_all(cluster)
+        await asyncio.gather(*(node.kill(settle=False) for node in cluster.nodes))
+
+        previous, cluster.release = cluster.release, self._harmful_release(kind)
+        for node in cluster.nodes:
+            snapshot = inspect(self._directory / "data" / f"node-{node.id}", limit=0)["snapshot"]
+            if snapshot["index"] <= index_before:
+                await self._expect_rejection(node, cluster.release, r"`Shop\.items` differs")
+
+        cluster.release = previous
+        await cluster.start()
+        await self._check_nodes()
+
+    async def deploy_to_canary(self, kind: str) -> None:
+        """The first node is held back, and its rollback gives it the majority's state."""
+        cluster = self.cluster
+        canary, *majority = self._draws.sample(cluster.nodes, 3)
+        await compare_all(cluster)
+        await canary.raft.snapshot()  # even if the stop finds no leader, nothing is replayed
+        await canary.stop()
+        previous, cluster.release = cluster.release, self._harmful_release(kind)
+        await canary.start()
+
+        await self._put_on(majority[0])
+        await until(lambda: "state is invalid" in (canary.status.error or ""))
+        await self._put_on(majority[1])
+        shop = previous.module.Shop
+        for node in majority:
+            _, total = await node.raft.call(shop.progress)
+            assert total == self._clients.model.total
+        with pytest.raises(RaftError, match=r"Shop\.items"):
+            await canary.raft.call(cluster.release.module.Shop.progress)
+
+        await (canary.kill(settle=False) if self._happens(0.5) else canary.stop(settle=False))
+        cluster.release = previous
+        await canary.start()
+        await compare_all(cluster)
+        await canary.raft.acknowledge_replaced_states()
+        await until(lambda: not any(node.status.error for node in cluster.nodes))
+        await self._check_nodes()
+
     async def _stop(self, node: LoopNode[Any]) -> None:
         if node.is_running:
             await self._clients.make_calls(3)
+            if self._happens(0.5):
+                await compare_all(self.cluster)  # so that the checks have hashes to compare
             await (node.kill(settle=False) if self._happens(0.5) else node.stop(settle=False))
 
     async def _restart(self, node: LoopNode[Any], release: Release) -> None:
@@ -243,6 +320,7 @@ class Operator:
         self.cluster.release = release
         await node.start()
         assert [one.status.error for one in self.cluster.nodes] == [None] * 3
+        assert "check failed" not in (node.status.code_notice or "")
 
     async def _forget_marker(self, node: LoopNode[Any], edits: list[Edit]) -> None:
         # Without its marker and its version, a backfill is just an unused method.
@@ -255,12 +333,14 @@ class Operator:
         else:
             await self._expect_rejection(node, release)
 
-    async def _expect_rejection(self, node: LoopNode[Any], release: Release) -> str:
+    async def _expect_rejection(
+        self, node: LoopNode[Any], release: Release, reason: str = "nothing was applied"
+    ) -> str:
         await self._stop(node)
         files = [path for path in (self._directory / "data" / f"node-{node.id}").rglob("*") if path.is_file()]
         before = [path.stat().st_mtime_ns for path in files]
         self.cluster.release = release
-        with pytest.raises(WrongDirectory, match="nothing was applied") as caught:
+        with pytest.raises(WrongDirectory, match=reason) as caught:
             await node.start()
         assert [path.stat().st_mtime_ns for path in files] == before
         return str(caught.value)
@@ -341,5 +421,16 @@ async def test_each_release_is_rejected_or_agrees_with_the_model(
 ) -> None:
     operator = Operator(load, tmp_path, seed)
     async with operator.cluster:
-        for _ in range(releases):
+        for number in range(releases):
             await operator.deploy_next_release()
+            if number >= 3 and number % 2:
+                await operator.try_harmful_release()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("kind", HARMFUL)
+async def test_a_harmful_release_leaves_the_majoritys_data_right(load: Load, tmp_path: Path, kind: str) -> None:
+    operator = Operator(load, tmp_path, seed=1)
+    async with operator.cluster:
+        await operator.deploy_after_crash(kind)
+        await operator.deploy_to_canary(kind)

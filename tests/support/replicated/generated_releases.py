@@ -11,7 +11,11 @@ from typing import Any, NamedTuple
 MIGRATIONS = ("remove", "optional", "retype")
 #: Each kind of edit, with its weight.
 WEIGHTS = {"field": 4, "model": 2, "member": 2, "value": 2, "backfill": 3, "default": 4, "fee": 4, "refactor": 1}
-WEIGHTS |= dict.fromkeys(MIGRATIONS, 1)
+WEIGHTS |= dict.fromkeys(MIGRATIONS, 1) | {"hidden refactor": 3}
+#: The edits that keep the behaviour and the version. The analysis cannot see a hidden one.
+REFACTORINGS = ("refactor", "hidden refactor")
+#: The edits that change what `put` does in the active version, and still pass the analysis.
+HARMFUL = ("hidden rule", "hidden constant", "lying marker")
 
 
 class Edit(NamedTuple):
@@ -51,7 +55,11 @@ def next_edit(edits: list[Edit], draws: random.Random) -> Edit:
     kinds = [kind for kind in WEIGHTS if targets.get(kind) != []]
     (kind,) = draws.choices(kinds, [WEIGHTS[kind] for kind in kinds])
     target = draws.choice(targets.get(kind, [f"{kind}_{version}"]))
-    return Edit(kind, version - (kind == "refactor"), target, 10 * version + draws.randrange(10))
+    return Edit(kind, version - (kind in REFACTORINGS), target, 10 * version + draws.randrange(10))
+
+
+def harmful_edit(edits: list[Edit], kind: str) -> Edit:
+    return Edit(kind, version_of(edits) + (kind == "lying marker"), "put", 1)
 
 
 def source_of(
@@ -62,10 +70,23 @@ def source_of(
     migrations = [at for at, edit in enumerate(edits) if edit.kind in MIGRATIONS and edit is not forgotten]
     version = version_of(edits) - (not raises_version)
     text = _Program(edits, forgotten, lists_changes).text(version, has_before=bool(migrations)).replace("$", "")
-    if not migrations:
-        return text
-    older = edits[: migrations[-1]]
-    return _Program(older, None, lists_changes).text(version_of(older), has_before=False).replace("$", "Old") + text
+    if migrations:
+        older = edits[: migrations[-1]]
+        text = _Program(older, None, lists_changes).text(version_of(older), has_before=False).replace("$", "Old") + text
+    return _rules([edit.kind for edit in edits]) + text
+
+
+def _rules(kinds: list[str]) -> str:
+    """Commands reach these only through containers that are filled later."""
+    factors = " * 1" * kinds.count("hidden refactor") + " * 2" * kinds.count("hidden rule")
+    return f"""
+RATES = {{}}
+RATES.update(extra={kinds.count("hidden constant")})
+RULES = []
+@RULES.append
+def weigh(count):
+    return count{factors} + RATES["extra"]
+"""
 
 
 class _Program:
@@ -91,10 +112,11 @@ class _Program:
         for edit in self._of("fee"):
             if edit.target == method:
                 terms.append(f"{edit.number}" + f" * (self.raft.version >= {edit.version})" * self._is_marked(edit))
+        terms += [str(edit.number) for edit in self._of("lying marker") if edit.target == method]
         return " + ".join(terms)
 
     def _decorator(self, method: str) -> str:
-        changes = [edit for edit in self._of("fee") if edit.target == method]
+        changes = [edit for edit in self._of("fee", "lying marker") if edit.target == method]
         changes += self._of("default") if method == "put" else []
         versions = tuple(sorted(edit.version for edit in changes if self._is_marked(edit)))
         if not versions:
@@ -179,7 +201,7 @@ class Shop$(Timed, name="Shop", version={version}{", before=ShopOld" * has_befor
     {upgrade if has_before and self._migration.kind == "retype" else ""}
     {self._decorator("put")}
     def put(self, key: int, count: int, state: State$, kind: Kind$) -> Item$ | None:
-        item = Item$(count + {self._fee("put")}, state, kind){self._older_defaults()}
+        item = Item$(RULES[0](count) + {self._fee("put")}, state, kind){self._older_defaults()}
         replaced = self.rows.get(key)
         self.items[key] = self.rows[key] = item
         self.total = {total}(int(self.total) + item.count{" + 0" * len(self._of("refactor"))})

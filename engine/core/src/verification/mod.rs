@@ -8,6 +8,8 @@
 //!    difference, or the end ► report entry ──────► cluster state ─► status, events
 //! ```
 
+#[cfg(test)]
+mod alone_tests;
 pub(crate) mod compare;
 mod pace;
 pub(crate) mod pass;
