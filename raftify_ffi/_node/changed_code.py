@@ -106,8 +106,9 @@ class CodeWatch:
         #: The last index that an earlier run may have applied with another release.
         self.replays_until = 0
         self._replayed = ReplayedChanges(record)
-        # `ReplayCheck` sets these. The function gets the index of each entry up to `replays_until`.
-        self.has_differing_replay = False
+        #: The index at which `ReplayCheck` has reported other hashes, or 0.
+        self.differing_index = 0
+        #: Called with the index of each entry up to `replays_until`.
         self.on_replay: Callable[[int], None] = lambda index: None
 
         #: The parts of the status's texts, by their keys and by whether they are errors.
@@ -117,7 +118,10 @@ class CodeWatch:
 
     @property
     def has_rewritten_history(self) -> bool:
-        return self.has_differing_replay or self._replayed.has_rewritten_history
+        if self.differing_index:
+            status = self._status()
+            return status is None or status.snapshot_index < self.differing_index
+        return self._replayed.has_rewritten_history
 
     @property
     def allows_final_snapshot(self) -> bool:

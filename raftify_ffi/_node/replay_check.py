@@ -1,7 +1,8 @@
 """Checks that another release replays the log to the state that the node had (S47, checked replay).
 
-The check is a dry run, and ends before the engine opens the directory. So a refused release has
-not served, voted or written anything.
+The node compares the hashes during its replay. If a difference would be refused, a dry run comes
+first, before the engine opens the directory. Then a refused release has not served, voted or
+written anything.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ import gc
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Final
+
+from msgspec.structs import replace
 
 from .._apply.decimal_context import DecimalContext
 from .._apply.global_settings import SettingsTracker
@@ -24,6 +27,7 @@ from .._replicated.api.nodes import (
     STATE_HASHES_FILE,
     Action,
     DryRun,
+    HashComparison,
     HashedSlice,
     Likeness,
     Machine,
@@ -48,7 +52,10 @@ _UNCHECKED_REPORT: Final = "unchecked replay"
 
 
 class ReplayCheck:
-    """Compares a replay with the hashes of earlier runs, and records those of this run."""
+    """Compares a replay with the hashes of earlier runs, and records those of this run.
+
+    It implements the machine's `Checkpoints`.
+    """
 
     def __init__(self, node: RunningNode, machine: Machine, code: CodeWatch) -> None:
         """Blocks on disk I/O."""
@@ -60,14 +67,15 @@ class ReplayCheck:
         file = code.directory / STATE_HASHES_FILE
         self._hashes = StateHashes.read(file)
         self.writer = HashWriter(node, self._hashes, file)
-        self._slices = self._slices_to_check()
 
-        #: The index of the snapshot that the state was restored from.
+        #: The index of the snapshot that the state is restored from.
         self._restored_index = 0
-        self._checked_index = 0
-        #: Why the dry run has ended early.
-        self._obstacle = ""
-        self._has_reported_unchecked = False
+        self._slices = self._slices_to_check()
+        self._comparison = HashComparison(machine, self._slices)
+        #: The comparison covers the whole state up to here.
+        self._checked_index = self._slices[0].index if any(one.is_last for one in self._slices) else 0
+        #: The end of the entries that were reported as unchecked, or 0.
+        self._unchecked_until = 0
 
     def _pair(self, other: ReleaseIds) -> Pair:
         return self._code.policy.pair(self._code.record.with_known_source(other.release()))
@@ -84,26 +92,27 @@ class ReplayCheck:
         if report.get("is_state_invalid"):
             return []  # a snapshot will replace the state that was hashed (S48, canary)
 
-        snapshot_index = (report["snapshot"] or {}).get("index", 0)
+        self._restored_index = (report["snapshot"] or {}).get("index", 0)
         slices = []
         for one in passes:
-            if one[0].index > snapshot_index and one[0].digest_version == self._machine.digest_version:
+            if one[0].index > self._restored_index and one[0].digest_version == self._machine.digest_version:
                 slices += one
         return slices
 
     # ---- before the engine opens the directory -----------------------------------------------------------------------
 
     @property
-    def is_due(self) -> bool:
-        return bool(self._slices)
+    def needs_dry_run(self) -> bool:
+        releases = {one.release for one in self._slices}
+        return any(self._pair(one).decide(Occasion.DIFFERING_REPLAY) is Action.REFUSE for one in releases)
 
-    async def run(self, is_closed: Callable[[], bool]) -> None:
+    async def dry_run(self, is_closed: Callable[[], bool]) -> None:
         """Raises `WrongDirectory` if this release must not replay the log."""
         text = "replaying the log up to index %d on a copy of the state, because another release has applied it"
-        self._node.log.info(text, self._slices[-1].index)
+        self._node.log.warning(text, self._slices[-1].index)
 
         # A task of its own keeps the commands from changing the context of this one.
-        task = asyncio.create_task(self._dry_run())
+        task = asyncio.create_task(self._replay_on_copy())
         try:
             while not task.done():
                 if is_closed():
@@ -120,7 +129,7 @@ class ReplayCheck:
         if difference is not None:
             self._judge(difference)
 
-    async def _dry_run(self) -> ReplayDifference | None:
+    async def _replay_on_copy(self) -> ReplayDifference | None:
         enter_store()
         DecimalContext().enter()
         SettingsTracker().start()
@@ -128,14 +137,10 @@ class ReplayCheck:
         try:
             with ExitStack() as files:
                 recording = await self._copy_log(files)
-                dry_run = DryRun(self._machine.blank_copy(), recording)
-                difference = await dry_run.first_difference(self._slices)
+                return await DryRun(self._machine.blank_copy(), recording).first_difference(self._slices)
         except Exception as error:  # only other hashes are evidence against a release
-            self._obstacle = f"the check failed ({text_of(error)})"
+            self._node.log.warning("the dry run failed, so only the node's own replay is checked: %s", text_of(error))
             return None
-
-        self._checked_index = dry_run.checked_index
-        return difference
 
     async def _copy_log(self, files: ExitStack) -> Recording:
         """Prefers the node's own disk, because the temporary directory is often in memory."""
@@ -151,14 +156,13 @@ class ReplayCheck:
     def _judge(self, difference: ReplayDifference) -> None:
         pair = self._pair(difference.recorded.release)
         action = pair.decide(Occasion.DIFFERING_REPLAY)
-        text = difference_text(difference, pair, action)
+        text = difference_text(difference, pair, action, self._restored_index)
         if action is Action.REFUSE:
             raise WrongDirectory(text)
 
-        self._checked_index = difference.recorded.index
         self._code.set_report(_DIFFERENCE_REPORT, text, is_error=action is Action.REPORT)
         if action is Action.REPORT:
-            self._code.has_differing_replay = True
+            self._code.differing_index = difference.recorded.index
         else:
             self._hashes.clear()
 
@@ -167,9 +171,32 @@ class ReplayCheck:
     def begin(self, snapshot_index: int) -> None:
         """Called when the engine has opened the directory, before anything is applied."""
         self._restored_index = snapshot_index
+        self._machine.checkpoints = self if self._slices else None
         self._machine.on_digest = self._record
         self._code.on_replay = self._note_replayed
-        self.writer.write_soon()
+
+    def is_checkpoint(self, index: int) -> bool:
+        next_index = self._comparison.next_index
+        return next_index is not None and index >= next_index
+
+    async def check_state_at(self, index: int) -> None:
+        restored_index = self._restored_index
+        try:
+            difference = await self._comparison.compare(index)
+        except Exception as error:
+            self._end_comparison()
+            self._report_unchecked(restored_index + 1, f"the check failed ({text_of(error)})")
+            return
+
+        if difference is not None or self._comparison.next_index is None:
+            self._end_comparison()
+        if difference is not None and restored_index == self._restored_index:
+            self._judge(difference)
+            self.writer.write_soon()
+
+    def _end_comparison(self) -> None:
+        self._comparison.cancel()
+        self._machine.checkpoints = None
 
     def note_restore(self, index: int) -> None:
         """Called when the engine asks for the restore of a snapshot."""
@@ -179,24 +206,29 @@ class ReplayCheck:
         if self._code.record.is_restored:
             return  # the snapshot is that of this node's own replay
 
+        self._end_comparison()
         self._checked_index = index
-        self._code.has_differing_replay = False
+        self._code.differing_index = 0
         self._code.set_report(_DIFFERENCE_REPORT, "", is_error=True)
         self._code.set_report(_UNCHECKED_REPORT, "", is_error=False)
 
     def _note_replayed(self, index: int) -> None:
-        if index > self._checked_index and not self._has_reported_unchecked:
-            self._has_reported_unchecked = True
-            text = unchecked_text(index, self._code.replays_until, self._obstacle)
-            self._code.set_report(_UNCHECKED_REPORT, text, is_error=False)
+        if index > self._checked_index and not self._unchecked_until:
+            self._report_unchecked(index, "no recorded comparison of the whole state follows them")
+
+    def _report_unchecked(self, first_index: int, reason: str) -> None:
+        self._unchecked_until = max(self._code.replays_until, self._machine.index)
+        text = unchecked_text(first_index, self._unchecked_until, reason)
+        self._code.set_report(_UNCHECKED_REPORT, text, is_error=False)
 
     def _record(self, cursor: bytes, digest: StateDigest) -> None:
-        # The hashes of a rewritten state would count against the release that restores the right one.
-        if self._code.has_rewritten_history or self._machine.index <= self._restored_index:
+        # The hashes of a mere replay, or of a rewritten state, would count against the release that is right.
+        has_own_entries = self._machine.index > max(self._restored_index, self._code.replays_until)
+        if not has_own_entries or self._code.has_rewritten_history:
             self._hashes.abandon_pass()
             return
 
         hashed = HashedSlice.of(self._release, self._machine, cursor, digest)
         if hashed is not None:
-            self._hashes.add(hashed)
+            self._hashes.add(replace(hashed, unchecked_until=self._unchecked_until))
             self.writer.write_soon()

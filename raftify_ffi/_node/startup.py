@@ -145,9 +145,9 @@ class Startup:
 
     async def _check_replay(self, directory: Path) -> None:
         replay = self._host.replay
-        if replay is not None and replay.is_due:
+        if replay is not None and replay.needs_dry_run:
             self._conflict.check_free(directory)  # a node that stops gracefully leaves nothing to replay
-            await replay.run(lambda: self._shutdown.is_requested)
+            await replay.dry_run(lambda: self._shutdown.is_requested)
 
     async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> NativeNode:
         node = self._node

@@ -49,6 +49,7 @@ from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
 from ..versions.requested_format import activation_formats, activation_obstacles, requested_format
 from .activation import Activation
+from .checkpoints import Checkpoints, checked_afterwards, with_checkpoints
 from .code_checks import CodeChecks
 from .dispatch import Dispatcher
 from .inactive_fields import Drafts, guard_fields
@@ -119,6 +120,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.obstacles = activation_obstacles(type(state))
         #: The node sets this.
         self.code_checks: CodeChecks | None = None
+        #: The node sets this while a replay has hashes left to compare.
+        self.checkpoints: Checkpoints | None = None
         self.activation = Activation(self, self._moment)
         self.activates_versions = type(state).__raftify__.activate == "auto"
         self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
@@ -232,7 +235,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
         if self.size.is_copying or (self.code_checks is not None and self.code_checks.needs_cluster):
             return self._enter_batch_later(batch)
-        return self._enter_batch(batch)
+        return self._enter_checked_batch(batch)
 
     async def _enter_batch_later(self, batch: Batch) -> Apply:
         if self.code_checks is not None:
@@ -240,7 +243,11 @@ class Machine(Store, Digests, Quota, ShareOwner):
             await self.code_checks.check_cluster(batch.version, last_index)
         if self.size.is_copying:
             await self.size.finish_copy()
-        return self._enter_batch(batch)
+        return self._enter_checked_batch(batch)
+
+    def _enter_checked_batch(self, batch: Batch) -> Apply:
+        apply = self._enter_batch(batch)
+        return apply if self.checkpoints is None else with_checkpoints(apply, batch, self.checkpoints)
 
     def _enter_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
         positions = ENTRY_POSITION.iter_unpack(batch.table)
@@ -367,7 +374,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """
         self._moment.index = index
         self._raise_format(format)
-        await self.activation.advance_to(version, index)
+        async with checked_afterwards(self.checkpoints, index):
+            await self.activation.advance_to(version, index)
 
     async def reload(self, chunks: AsyncIterator[bytes]) -> None:
         """Replaces the state with its own snapshot."""

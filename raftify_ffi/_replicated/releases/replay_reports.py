@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from ..._util.escape import escape
-from .dry_run import ReplayDifference
+from .hash_comparison import ReplayDifference
 from .policy import Action, Pair
 
 
-def difference_text(difference: ReplayDifference, pair: Pair, action: Action) -> str:
+def difference_text(difference: ReplayDifference, pair: Pair, action: Action, snapshot_index: int) -> str:
     found = (
         f"this release replays the log to another state than the previous release: `{escape(difference.label)}` "
         f"differs at index {difference.recorded.index}"
@@ -15,20 +15,34 @@ def difference_text(difference: ReplayDifference, pair: Pair, action: Action) ->
     if action is Action.NOTICE:
         return f"{found}. The node keeps the new state because of accept_code; remove that after this deployment"
 
+    recorded = difference.recorded
+    sentences = [found, pair.edits_text()]
+    if recorded.unchecked_until > snapshot_index:
+        sentences.append(
+            f"The previous release applied the entries after index {recorded.unchecked_until}, but replayed earlier "
+            "ones unchecked, so either state may differ from what was acknowledged"
+        )
+
     if action is Action.REFUSE:
-        effect = 'Nothing was applied, because changed_code is "refuse"'
+        sentences.append(
+            'The node has stopped, because changed_code is "refuse". For the state that the log led to before, start '
+            "the release that applied it, and stop it gracefully before you deploy"
+        )
     else:
-        effect = "The state differs from what was acknowledged, and the next snapshot makes that permanent"
+        sentences.append(
+            f"While the node's snapshot_index is below {recorded.index}, starting the previous release undoes this, "
+            "and replays the newer commands with its own code. After that, only a backup or another member has the "
+            "previous state"
+        )
 
-    return (
-        f"{found}. {effect}. {pair.edits_text()}. To replay the log correctly, start the release that applied it, and stop it "
-        "gracefully before you deploy. A changed command must keep its old behaviour until a new version is active. To "
-        f'keep the new state instead, or if the commands were never deterministic, set accept_code="{pair.state_hash}"'
+    sentences.append(
+        "If this release's state is the right one, or the commands were never deterministic (they use the clock, a "
+        f'global variable or the order of a set), set accept_code="{pair.state_hash}"'
     )
+    return ". ".join(sentences)
 
 
-def unchecked_text(first_index: int, last_index: int, obstacle: str) -> str:
-    reason = obstacle or "no recorded comparison of the whole state follows them"
+def unchecked_text(first_index: int, last_index: int, reason: str) -> str:
     return (
         f"another release may have applied the entries from index {first_index} to {last_index}, and their replay is "
         f"unchecked, because {reason}; stop nodes gracefully before you deploy, so that they replay nothing"

@@ -51,6 +51,8 @@ class HashedSlice(msgspec.Struct, frozen=True):
     #: The label and the hash of each field.
     parts: list[tuple[str, bytes]]
     is_last: bool
+    #: The last entry of another release that this one had replayed unchecked, or 0.
+    unchecked_until: int = 0
 
     @classmethod
     def of(cls, release: ReleaseIds, machine: Machine, cursor: bytes, digest: StateDigest) -> HashedSlice | None:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Closed, DirectoryInUse, Raft, WrongDirectory
+from raftify_ffi import Closed, DirectoryInUse, Raft, RaftError, WrongDirectory
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.releases.state_hashes import StateHashes
 from support.harness import QUICK_ELECTIONS, LoopCluster, free_addrs, quick_config
@@ -156,6 +156,7 @@ async def test_only_the_accept_code_of_the_replay_keeps_a_differing_state(load: 
 
     total, notice = await host.replay(new, accept_code=accepted)
     assert total == 121 and "keeps the new state" in notice
+    await host.bill_and_crash(new)
     await host.refusal(load(PROGRAM, VISIBLE, HIDDEN), accept_code=accepted)
 
 
@@ -185,6 +186,40 @@ async def test_a_reported_replay_is_an_error_until_the_previous_release_is_back(
     assert total == 119
 
 
+async def test_a_snapshot_ends_the_protection_of_the_previous_state(load: Load, host: Host) -> None:
+    old, new = load(PROGRAM), load(PROGRAM, HIDDEN)
+    await host.bill_and_crash(old)
+    async with host.build(new, changed_code="report") as raft:
+        await raft.wait_for(ready=True)
+        snapshot = await raft.snapshot()
+        await until(lambda: raft.status.snapshot_index >= snapshot.index)
+        await raft.call(new.Billing.bill, 100)
+    assert await host.replay(old) == (242, "")
+
+
+async def test_the_check_never_changes_the_state_of_commands_with_a_global_variable(load: Load, host: Host) -> None:
+    program = PROGRAM.replace("net + 19", "next(IDS)") + "IDS = iter(range(1, 100))\n"
+    edited = f"{program}UNRELATED = 1"
+    await host.bill_and_crash(load(program))
+    assert await host.replay(load(edited), changed_code="report") == (1, "")
+
+    with pytest.raises(RaftError, match=DIFFERS) as caught:
+        async with host.build(load(edited)) as raft:
+            await raft.wait()
+    assert await host.replay(load(edited), accept_code=accept_code_in(str(caught.value))) == (1, "")
+
+
+async def test_a_state_is_compared_after_a_command_that_raises(load: Load, host: Host) -> None:
+    raises = {"in RULES))": "in RULES)); raise KeyError(net)"}
+    old = load(PROGRAM, raises)
+    async with host.until_crash(old) as raft:
+        with pytest.raises(RaftError, match="KeyError"):
+            await raft.call(old.Billing.bill, 100)
+        await raft.verify()
+    async with host.until_crash(load(PROGRAM, raises, HIDDEN), changed_code="report") as raft:
+        await until(lambda: re.search(DIFFERS, raft.status.error or ""))
+
+
 async def test_the_entries_after_the_last_pass_are_reported_as_unchecked(load: Load, host: Host) -> None:
     old = load(PROGRAM)
     async with host.until_crash(old) as raft:
@@ -196,6 +231,11 @@ async def test_the_entries_after_the_last_pass_are_reported_as_unchecked(load: L
     total, notice = await host.replay(load(PROGRAM, HIDDEN))
     assert total == 121
     assert f"from index {index} to {index}, and their replay is unchecked" in notice
+
+    total, _ = await host.replay(old)
+    assert total == 119, "the hashes of an unchecked replay must not refuse the rollback"
+    await host.bill_and_crash(load(PROGRAM, HIDDEN))
+    await host.refusal(old, "either state may differ")
 
 
 @pytest.mark.parametrize("loss", ["missing", "torn", "digest version", "snapshot", "other log"])

@@ -262,8 +262,8 @@ class Operator:
         await node.raft.call(release.module.Shop.put, 0, 5, release.module.State.HELD, "plain")
         self._clients.model.put(release.edits, 0, 5, "held", "plain")
 
-    async def deploy_after_crash(self, kind: str) -> None:
-        """Every node that would replay a command with the harmful release refuses to start."""
+    async def deploy_after_crash(self, kind: str) -> int:
+        """Every node that would replay a command with the harmful release refuses to start. Returns their number."""
         cluster = self.cluster
         index_before = (await cluster.wait_settled()).status.last_index
         await self._put_on(cluster[1])
@@ -271,14 +271,17 @@ class Operator:
         await asyncio.gather(*(node.kill(settle=False) for node in cluster.nodes))
 
         previous, cluster.release = cluster.release, self._harmful_release(kind)
+        refused = 0
         for node in cluster.nodes:
             snapshot = inspect(self._directory / "data" / f"node-{node.id}", limit=0)["snapshot"]
             if snapshot["index"] <= index_before:
                 await self._expect_rejection(node, cluster.release, r"`Shop\.items` differs")
+                refused += 1
 
         cluster.release = previous
         await cluster.start()
         await self._check_nodes()
+        return refused
 
     async def deploy_to_canary(self, kind: str) -> None:
         """The first node is held back, and its rollback gives it the majority's state."""
@@ -432,5 +435,5 @@ async def test_each_release_is_rejected_or_agrees_with_the_model(
 async def test_a_harmful_release_leaves_the_majoritys_data_right(load: Load, tmp_path: Path, kind: str) -> None:
     operator = Operator(load, tmp_path, seed=1)
     async with operator.cluster:
-        await operator.deploy_after_crash(kind)
+        assert await operator.deploy_after_crash(kind) == 3
         await operator.deploy_to_canary(kind)
