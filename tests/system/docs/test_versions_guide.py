@@ -74,6 +74,7 @@ def test_the_hotel_goes_through_its_five_releases(tmp_path: Path) -> None:
                 workspace.wait_settled(1, 2, 3)
                 assert answer(workspace.run("raftify_cli health 127.0.0.1:7001 --timeout 60"))["healthy"]
                 if node_id == 1:
-                    answer(workspace.run("raftify_cli verify 127.0.0.1:7001 -o json"))
+                    done = workspace.run("raftify_cli verify 127.0.0.1:7001")
+                    assert done.returncode == 0, done
             answer(workspace.run(f"raftify_cli version set 127.0.0.1:7001 {version} -o json"))
             check_calls(workspace, session)
