@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import inspect
 import types
 import typing
@@ -51,6 +52,15 @@ def is_plain_record(cls: Any) -> bool:
     if has_dict:
         return not is_struct and not any(map(inspect.isdatadescriptor, attributes))
     return all(isinstance(one, types.MemberDescriptorType) for one in attributes)
+
+
+def is_only_data(cls: Any) -> bool:
+    """Whether creating a value of a record class or an enum runs no code of the application."""
+    cls = typing.get_origin(cls) or cls
+    if issubclass(cls, (dict, enum.Enum)):
+        return True
+    has_own_constructor = issubclass(cls, tuple) and "_fields" not in vars(cls)
+    return is_plain_record(cls) and not has_own_constructor and not hasattr(cls, "__post_init__")
 
 
 def _class_attribute(cls: Any, name: str) -> Any:

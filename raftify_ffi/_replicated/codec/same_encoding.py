@@ -13,7 +13,7 @@ from msgspec import inspect as seen
 from msgspec import msgpack
 
 from .additions import marked_fields
-from .records import class_of, is_plain_record
+from .records import class_of, is_only_data
 from .widening import member_widening, members_of
 
 _CHOICES: Final = (seen.EnumType, seen.LiteralType)
@@ -71,7 +71,9 @@ def _is_same_key(old: seen.Type, new: seen.Type, version: int) -> bool:
 
 
 def _is_same_record(old: Any, new: Any, version: int) -> bool:
-    if not (_is_only_data(old) and _is_only_data(new)) or _struct_options(old) != _struct_options(new):
+    if isinstance(old, seen.TypedDictType) and old != new:
+        return False  # a conversion orders its keys as they are declared
+    if not (is_only_data(old.cls) and is_only_data(new.cls)) or _struct_options(old) != _struct_options(new):
         return False
 
     # A later release replays this activation, and must decide alike.
@@ -87,14 +89,6 @@ def _is_same_record(old: Any, new: Any, version: int) -> bool:
         if not has_same_encoding(before.type, after.type, version):
             return False
     return True
-
-
-def _is_only_data(record: Any) -> bool:
-    if isinstance(record, seen.TypedDictType):
-        return True
-    cls = class_of(record)
-    has_own_constructor = issubclass(cls, tuple) and "_fields" not in vars(cls)
-    return is_plain_record(cls) and not has_own_constructor and not hasattr(cls, "__post_init__")
 
 
 def _struct_options(record: Any) -> tuple[Any, ...]:

@@ -127,7 +127,7 @@ def construct(cls: type[Any], fields: dict[str, Any]) -> Any:
     return constructor(cls)(fields)
 
 
-def constructor(cls: type[Any]) -> Callable[[dict[str, Any]], Any]:
+def constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
     """Like `construct`, for many records of one class."""
     if issubclass(cls, msgspec.Struct):
         return lambda fields: cls(**fields)

@@ -275,7 +275,7 @@ def declared_fields_only(cls: type[T]) -> type[T]:
     return cls
 
 
-def reports_assignments(cls: type[Any]) -> bool:
+def reports_assignments(cls: Any) -> bool:
     """Returns whether assigning to an attribute calls `RUNNING.on_access`."""
     return cls.__setattr__ is _set_declared
 

@@ -200,7 +200,7 @@ class Activation:
     async def _reload(self) -> None:
         """Has the side effects of an older release's undo, which separates shared objects, for example."""
         machine, moment = self._machine, self._moment
-        with suppress(TypeError):  # the fields are restored, but a record's other attributes may not be
+        with suppress(TypeError):  # the next snapshot reports it; stopping would stop every node
             chunks = await captured(self._read_back(), machine.state, moment.index, moment.now, machine.versions)
             await machine.reload(chunks)
 

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from operator import itemgetter
 from typing import Any
 
+from ..codec.records import is_only_data
 from ..codec.stepwise import converted_items
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
 from ..definition.interface import Interface
@@ -53,6 +54,7 @@ class NextState:
         self._old_state = old_state
         self._versions = versions
         self._moment = moment
+        self._log = log
         self._slices = Slices()
         self._access = FieldAccess(old, new, log)
         self._drafts: Drafts | None = None
@@ -118,6 +120,8 @@ class NextState:
         """An activation is final, so this first proves that a snapshot can hold the new state."""
         old, new = self._old, self._new
         touched = self._access.touched | self._access.assigned
+        if self._log is not None:
+            touched |= await self._slices.run(self._log.reassigned_names())
         fields = list(new.fields.values())
         if not touched >= self._access.names:
             fields = await self._slices.run(changed_fields(old, new, state, touched))
@@ -197,6 +201,8 @@ class NextState:
     async def _carry_over(self, state: Any, attributes: dict[str, Any]) -> None:
         new = self._new
         plan = carry_over_of(self._old, new)
+        if self._log is not None:
+            await self._slices.run(self._log.save(_given_to_constructors(self._old, new)))
         failures = await self._slices.run(plan.fill(self._old_state, attributes), self._in_entry)
         if has_upgrade(new.cls):
             await self._slices.run(self._access.save_ahead(new.cls.upgrade))
@@ -211,6 +217,14 @@ class NextState:
             if name not in vars(state):
                 reason = f"{name} cannot be carried over ({error}); set it in {new.cls.__name__}.upgrade"
                 raise stays_active(self._old, reason)
+
+
+def _given_to_constructors(old: Interface, new: Interface) -> Iterator[str]:
+    """Yields the attributes whose conversion passes old values to code of the application."""
+    for name, field in new.fields.items():
+        is_converted = name not in old.fields or old.fields[name].own.annotation != field.own.annotation
+        if is_converted and not all(is_only_data(cls) for _, cls in field.own.classes):
+            yield from name.split(".")
 
 
 def stays_active(old: Interface, reason: object) -> TypeError:

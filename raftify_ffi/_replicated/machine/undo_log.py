@@ -13,18 +13,20 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, compress, islice, repeat
-from operator import attrgetter, is_
+from operator import attrgetter, is_, is_not
 from typing import Any, Final, NamedTuple
 
 from ..._capacity.ledger import Measured
 from ..._util.collector import untracked
-from ..codec.compare import field_names
+from ..codec.compare import extra_slots, field_names
 from ..codec.records import FieldWrapper, is_plain_record
+from ..codec.stepwise import Steps
 from ..codec.table_types import TableBacked
 from ..context import attributes_of
 from ..definition.replicated import Replicated
 from ..snapshot.columns import with_dict
 from ..table.byte_table import ByteTable
+from .derived_attributes import derive_again, keep_derived
 
 #: The number of objects that one step saves, and the number of their items.
 _BATCH_OBJECTS: Final = 1024
@@ -45,9 +47,17 @@ class _Attributes(NamedTuple):
     distinct_names: set[str]
     names: _Column
     values: _Column
+    #: Each part's `__dict__`, and how many of the attributes it had.
+    owners: list[dict[str, Any]]
+    lengths: list[int]
 
     def values_of(self, wanted: set[str]) -> list[Iterator[Any]]:
         return [compress(self.values, map(name.__eq__, self.names)) for name in wanted & self.distinct_names]
+
+    def reassigned_names(self) -> Iterator[str]:
+        owners = chain.from_iterable(map(repeat, self.owners, self.lengths))
+        current = map(dict.get, owners, self.names)
+        return compress(self.names, map(is_not, current, self.values))
 
 
 class UndoLog:
@@ -64,6 +74,8 @@ class UndoLog:
         #: The ids of the deep objects, and of the containers that had a batch of their own.
         self._deep: set[int] = set()
         self._lone: set[int] = set()
+        #: The records that may have other attributes than their fields, outer ones first.
+        self._deriving: list[Any] = []
         self._save_owners([state])
 
     def save(self, names: Iterable[str]) -> Iterator[None]:
@@ -84,15 +96,38 @@ class UndoLog:
                     yield
             yield
 
+    def reassigned_names(self) -> Steps:
+        """Returns the attributes that hold another object than when their owner was saved."""
+        names: set[str] = set()
+        for attributes in self._owners:
+            names.update(attributes.reassigned_names())
+            yield
+        return names
+
     def undo(self) -> Iterator[None]:
-        while self._entries:
-            self._entries.pop()()
+        yield from self._restore()
+        if not self._deriving:
+            return
+
+        derived = []
+        for record in reversed(self._deriving):
+            derived.append(derive_again(record))
+            yield
+        yield from self._restore()
+        for record, attributes in zip(reversed(self._deriving), derived):
+            keep_derived(record, attributes)
+            yield
+
+    def _restore(self) -> Iterator[None]:
+        for entry in reversed(self._entries):
+            entry()
             yield
 
     def discard(self) -> Iterator[None]:
         """Frees the log in steps, and with it the values that the activation has replaced."""
         self._pending.clear()
         self._owners.clear()
+        self._deriving.clear()
         self._entries.reverse()  # a container goes before its items
         while self._entries:
             self._entries.pop()
@@ -124,6 +159,8 @@ class UndoLog:
         elif is_record and kind.__dictoffset__ and is_plain_record(kind):
             yield from self._save_records(kind, objects)
             return
+        elif is_record and (kind.__dictoffset__ or extra_slots(kind)):
+            self._deriving += objects
         for slot in _slots_of(kind):
             column = _slot_values(slot, objects)
             self._entries.append(partial(_restore_slot, slot, objects, column))
@@ -132,8 +169,9 @@ class UndoLog:
             yield from self._save_containers(dict, list(map(vars, objects)))
 
     def _save_owners(self, objects: _Column) -> list[Iterator[Any]]:
-        names, values = self._save_items(dict, list(map(attributes_of, objects)))
-        self._owners.append(_Attributes(set(names), names, values))
+        owners = list(map(attributes_of, objects))
+        names, values = self._save_items(dict, owners)
+        self._owners.append(_Attributes(set(names), names, values, owners, list(map(len, owners))))
         return self._owners[-1].values_of(self._names)
 
     def _save_records(self, kind: type[Any], records: _Column) -> Iterator[_Column]:
@@ -142,12 +180,14 @@ class UndoLog:
         try:
             columns = {name: untracked(map(attrgetter(name), records)) for name in names}
         except AttributeError:
+            self._deriving += records
             yield from self._save_containers(dict, list(map(vars, records)))
             return
 
         fields = set(names)
-        unusual = [one for one in map(vars, with_dict(kind, records, len(names))) if one.keys() != fields]
-        yield from self._save_containers(dict, unusual)
+        unusual = [one for one in with_dict(kind, records, len(names)) if vars(one).keys() != fields]
+        self._deriving += unusual
+        yield from self._save_containers(dict, list(map(vars, unusual)))
         self._entries.append(partial(_restore_records, kind, records, columns))
         if len(unusual) < len(records):
             yield from columns.values()
@@ -207,7 +247,7 @@ def _restore_records(kind: type[Any], records: _Column, columns: dict[str, _Colu
         for record, value in zip(records, column):
             object.__setattr__(record, name, value)
 
-    for attributes in map(vars, with_dict(kind, records, len(columns))):
+    for attributes in map(attributes_of, with_dict(kind, records, len(columns))):
         for name in attributes.keys() - columns.keys():
             del attributes[name]
 

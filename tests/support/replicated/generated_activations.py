@@ -13,7 +13,7 @@ from raftify_ffi._replicated.machine.machine import Machine
 from support.replicated.replica import Replica
 
 PROGRAM = """
-import copy, msgspec
+import array, copy, msgspec
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -22,6 +22,7 @@ from typing import Annotated, Literal, NamedTuple, TypedDict
 from raftify_ffi import Replicated, Since, Table, Timed, command, kit, on_activation
 
 OldColour, Colour = Enum("Colour", "RED"), Enum("Colour", "RED BLUE")
+OldPoint, Point = TypedDict("Point", dict(x=int, y=int)), TypedDict("Point", dict(x=int | None, y=int))
 {records}
 @dataclass
 class Note:
@@ -35,7 +36,7 @@ class Tree(msgspec.Struct):
 @dataclass
 class Indexed:
     words: list[str]
-    def __post_init__(self): self.lengths = [len(word) for word in self.words]
+    def __post_init__(self): self.lengths = array.array("i", map(len, self.words))
 
 class OldShelf(Replicated, name="Shelf"):
     notes: list[Note]
@@ -99,6 +100,7 @@ SCALARS = [
     ("OldColour", "Colour", "OldColour.RED"),
     ("Literal['a']", "str", "'a'"),
     ("Annotated[int, msgspec.Meta(ge=0)]", "int", "n"),
+    ("OldPoint", "Point", "dict(y=1, x=n)"),
     ("set[int]", "set[int | None]", "{1, 2}"),
 ]
 CONTAINERS = [("list[{}]", "[{}]"), ("dict[str, {}]", "{{'k': {}}}"), ("tuple[{}, int]", "({}, 1)")]

@@ -130,6 +130,37 @@ async def test_invalid_shared_and_circular_values_are_restored(load: Load) -> No
     assert (item.text, len(item.deep)) == ([1], 3)
 
 
+@pytest.mark.parametrize("format", [CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT])
+async def test_what_a_record_derives_is_restored_whatever_its_type(load: Load, format: int) -> None:
+    edits = {
+        "made = []": "import io\nmade = []",
+        "made.append(1)": "self.stream = io.StringIO(self.text); self.text += '!'",
+        "#method": HOOK + "self.data[1].stream.write('b'); 1 / 0",
+    }
+    module = load(SHOP, edits, dict.fromkeys(("OLD", "NEW"), "dict[int, Counted]"))
+    replica = await deployed(module, {1: module.Counted("a")}, format)
+    with pytest.raises(ZeroDivisionError):
+        await replica.upgrade(2)
+    assert (replica.state.data[1].text, replica.state.data[1].stream.read()) == ("a!", "a!")
+
+
+async def test_what_a_new_records_constructor_does_to_old_values_is_undone(load: Load) -> None:
+    edits = {"str | None": "str", "text: str": "text: list[str]", "made.append(1)": "self.text.sort()"}
+    module = load(SHOP, edits, {"OLD": "dict[int, Item]", "NEW": "dict[int, Counted]", "#method": UPGRADE + "1 / 0"})
+    replica = await deployed(module, {1: module.Item(["b", "a"])})
+    with pytest.raises(ZeroDivisionError):
+        await replica.upgrade(2)
+    assert replica.state.data[1].text == ["b", "a"]
+
+
+async def test_an_assignment_that_bypasses_a_part_is_checked(load: Load) -> None:
+    module = shop(load, "dict[int, Shelf]", method=HOOK + "object.__setattr__(self.data[1], 'level', 'x')")
+    replica = await deployed(module, {1: module.Shelf()})
+    with pytest.raises(TypeError, match="stays active"):
+        await replica.upgrade(2)
+    assert replica.state.data[1].level == 0
+
+
 async def test_a_deeply_nested_value_is_restored(load: Load) -> None:
     depth = 14
     change = f"self.data[0]{'[0]' * (depth - 1)}.append(1 / 2)"
