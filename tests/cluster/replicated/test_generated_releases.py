@@ -418,7 +418,7 @@ class Operator:
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(106, marks=pytest.mark.deep)])
-@pytest.mark.parametrize("releases", [3, pytest.param(10, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("releases", [3, pytest.param(10, marks=[pytest.mark.deep, pytest.mark.hangs_after(900)])])
 async def test_each_release_is_rejected_or_agrees_with_the_model(
     load: Load, tmp_path: Path, seed: int, releases: int
 ) -> None:
