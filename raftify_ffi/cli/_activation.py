@@ -22,7 +22,8 @@ _UNKNOWN_OUTCOMES: Final = (ExitCode.TIMEOUT, ExitCode.NO_CONNECTION)
 class ActivationWatch:
     """Reads the progress from the members' statuses, which they report even if their event loops are blocked."""
 
-    def __init__(self, addrs: Sequence[str], version: int, timeout: float) -> None:
+    def __init__(self, addrs: Sequence[str], version: int, timeout: float, *, shows_progress: bool) -> None:
+        self._shows_progress = shows_progress
         self._addrs = list(addrs)
         self._version = version
         self._timeout = timeout
@@ -96,7 +97,7 @@ class ActivationWatch:
 
         working = {one["node_id"] for one in self._members if _is_working(one, applied.get(one["node_id"]))}
         now = time.monotonic()
-        if working and now >= self._next_report_at:
+        if self._shows_progress and working and now >= self._next_report_at:
             self._next_report_at = now + _REPORT_INTERVAL_S
             finished = len({one["node_id"] for one in self._members} - working)
             click.echo(

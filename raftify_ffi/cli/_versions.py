@@ -105,7 +105,7 @@ def version_set(addr: str, number: int, force: bool, timeout: float, output: str
     def activate(client: RaftServiceClient) -> Awaitable[None]:
         return client.set_version(number, force=force, timeout=timeout)
 
-    watch = ActivationWatch(_cluster.split_addrs([addr]), number, timeout)
+    watch = ActivationWatch(_cluster.split_addrs([addr]), number, timeout, shows_progress=output != "json")
     leader = _cluster.change(addr, timeout, lambda client: watch.follow(activate(client)))
     if leader is not None:
         _cluster.change(leader, timeout, activate)  # only a reply proves it, and repeating it is harmless
