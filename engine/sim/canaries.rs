@@ -247,8 +247,11 @@ fn s48_a_majority_that_cannot_send_a_snapshot_on_request_heals_a_canary_by_a_rep
     let mut without_ids = profile(3);
     without_ids.config.code_id = 0;
     let mut world = with_canary(without_ids);
+    let says = |world: &World, text| status(world, 1).error.unwrap().contains(text);
+    assert!(says(&world, "--from 2` before it gets traffic"));
     deploy(&mut world, 1, OLD);
-    assert!(status(&world, 1).error.unwrap().contains("raftify_cli repair"));
+    assert!(!says(&world, "raftify_cli repair"), "a member may yet connect");
+    assert!(world.run_until_so(SOON, |w| says(w, "raftify_cli repair")));
     world.ask_repair(2, 2).unwrap();
     assert_heals(&mut world);
 }
@@ -343,7 +346,13 @@ fn roll_out(seed: u64) {
     world.calm();
     upgraded.iter().for_each(|id| restart(&mut world, *id, OLD));
     if rollout != Rollout::Reckless {
-        return assert_heals(&mut world);
+        if becomes_right(&mut world) {
+            return finish(&mut world);
+        }
+        // A node that was upgraded while an alarm listed it outside a majority needs a repair.
+        let was_disputed = |id: &u64| world.hosts[id].disk.synced.identity.releases.has_unrelated_difference;
+        let left = tainted(&world);
+        assert!(!left.is_empty() && left.iter().all(was_disputed), "{left:?} are tainted{}", world.describe());
     }
     let is_repaired = (0..5).any(|_| {
         let leader = world.settle();

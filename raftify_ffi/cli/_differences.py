@@ -47,6 +47,15 @@ def replaced(statuses: Iterable[Mapping[str, Any]]) -> list[str]:
     ]
 
 
+def held_back(statuses: Iterable[Mapping[str, Any]]) -> dict[int, str]:
+    """Describes the nodes whose state is invalid, with their ways out."""
+    return {
+        status["node_id"]: f"node {status['node_id']} is held back: {escape(status['error'] or '')}"
+        for status in statuses
+        if status.get("canary")
+    }
+
+
 def failed_repairs(statuses: Iterable[Mapping[str, Any]]) -> list[str]:
     """Describes why nodes cannot finish a repair."""
     errors = ((status["node_id"], (status.get("repair") or {}).get("error")) for status in statuses)

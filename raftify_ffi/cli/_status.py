@@ -430,7 +430,9 @@ class View:
         notices = (status.get("store_notice") for status in self.statuses if "store_alarm" not in status)
         found = [Advice(notice, ()) for notice in dict.fromkeys(notices) if notice]
         found += [Advice(f"warning: {text}", ()) for text in self.switch_blockers()]
-        if _differences.known(newest):
+        held_back = _differences.held_back(self.statuses)
+        found += [Advice(text, ()) for text in held_back.values()]
+        if _differences.known(newest) and not held_back:
             found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))
         if _differences.replaced(self.statuses):
             found.append(Advice(_differences.ACKNOWLEDGE_ADVICE, (f"raftify_cli acknowledge {newest['addr']}",)))

@@ -68,6 +68,9 @@ def verify(addr: str, timeout: float, output: str) -> None:
             _render.line(text)
         if result.last and not differences and len(result.last.compared) > 1:
             _render.line(f"the states of {_differences.nodes(result.last.compared)} are equal")
+    if differences or skipped:
+        for text in _differences.held_back(_status.view_of(addr, timeout).statuses).values():
+            _render.line(text, err=True)
     if differences:
         command = _differences.repair_command(newest["addr"])
         raise CliError(f"the members' states differ. {_differences.REPAIR_ADVICE}: {command}", ExitCode.UNHEALTHY)
@@ -99,10 +102,15 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     if source_addr is None:
         raise CliError(f"node {source} does not answer; start it, or choose another node", ExitCode.NO_CONNECTION)
     others = [node for node in members if node != source]
+    is_invalid = source in _differences.held_back(view.statuses)
+    if is_invalid:
+        _render.line(f"warning: a new release has made the state of node {source} differ from the majority's", err=True)
     if not yes:
         _confirm(view, source, others)
-    # A source that cannot take a snapshot would pause the whole cluster, so find that out first.
-    _cluster.change(source_addr, timeout, lambda client: client.snapshot(timeout=None))
+    # A source that cannot take a snapshot would pause the whole cluster, so find that out first. One that is held
+    # back takes none until the repair has begun.
+    if not is_invalid:
+        _cluster.change(source_addr, timeout, lambda client: client.snapshot(timeout=None))
     with Progress() as progress:
 
         def show(status: RepairStatus) -> None:

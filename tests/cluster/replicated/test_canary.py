@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ import pytest
 from raftify_ffi import MembershipError, NotLeader, RaftServiceClient
 from raftify_ffi._ffi.offline import inspect
 from support.harness import LoopCluster
-from support.polling import until
+from support.polling import TIMEOUT, until
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.verified import compare_all
@@ -71,8 +72,11 @@ class Rollout(LoopCluster[Any]):
     async def bill_until_held_back(self) -> str:
         await self.bill()
         await until(lambda: "state is invalid" in (self[1].status.error or ""))
-        await until(lambda: inspect(Path(self._log_dir(1), "node-1"), limit=0)["is_state_invalid"])
+        await until(self.is_marked)
         return str(self[1].status.error)
+
+    def is_marked(self) -> bool:
+        return bool(inspect(Path(self._log_dir(1), "node-1"), limit=0)["is_state_invalid"])
 
     def alarms(self) -> list[bool]:
         return [bool(node.status.verification.differences) for node in self.nodes]
@@ -152,6 +156,54 @@ async def test_a_repair_heals_a_canary_without_a_restart(tmp_path: Path, load: L
         await compare_all(cluster)
 
 
+@pytest.mark.deep
+async def test_the_cli_explains_a_canary_and_can_keep_its_state(tmp_path: Path, load: Load) -> None:
+    async with started(load, tmp_path) as cluster:
+        await cluster.upgrade(load(PROGRAM, HIDDEN))
+        await cluster.transfer(cluster[2])
+        await cluster.bill_until_held_back()
+        async with RaftServiceClient.connect(cluster.addrs[1]) as client:
+            with pytest.raises(NotLeader, match="state is invalid"):
+                await client.backup(tmp_path / "backup")
+
+        cli = partial(asyncio.to_thread, raftify_cli, tmp_path)
+        verified = await cli("verify", cluster.addrs[2], f"--timeout={TIMEOUT}")
+        assert "node 1 is held back: its state is invalid" in verified.stderr
+
+        repaired = await cli("repair", cluster.addrs[2], "--from=1", "--yes", f"--timeout={TIMEOUT}")
+        assert "warning: a new release has made the state of node 1 differ" in repaired.stderr
+        assert [await cluster.total(node_id) for node_id in (1, 2, 3)] == [240] * 3
+
+
+@pytest.mark.deep
+async def test_no_cluster_is_recovered_from_a_wrong_snapshot_until_the_operator_keeps_it(
+    tmp_path: Path, load: Load
+) -> None:
+    async with started(load, tmp_path) as cluster:
+        new = load(PROGRAM, HIDDEN)
+        for node_id in (2, 3):
+            await cluster.deploy(node_id, cluster.old, verify_interval=0)
+            await cluster.wait_settled()
+        await cluster.upgrade(new)
+        await cluster.bill()
+        assert await cluster.total(1) == 240
+        await cluster[1].raft.snapshot()
+
+        async def is_held_back() -> bool:
+            await cluster[2].raft.verify()
+            return cluster.is_marked()
+
+        await until(is_held_back)
+
+        await cluster[1].stop(settle=False)
+        recover = partial(raftify_cli, tmp_path, "recover", "node-1", f"--peers=1={cluster.addrs[1]}", "--yes")
+        assert "recover from another directory" in (await asyncio.to_thread(recover)).stderr
+
+        await cluster.upgrade(new, changed_code="report")
+        await cluster[1].stop(settle=False)
+        assert (await asyncio.to_thread(recover)).returncode == 0
+
+
 async def test_with_report_a_node_keeps_its_state_and_only_a_forced_activation_passes_the_alarm(
     tmp_path: Path, load: Load
 ) -> None:
@@ -160,17 +212,25 @@ async def test_with_report_a_node_keeps_its_state_and_only_a_forced_activation_p
         await cluster.upgrade(new)
         await cluster.bill_until_held_back()
 
+        for node_id in (2, 3):
+            await cluster.total(node_id)
+            await cluster[node_id].raft.snapshot()  # so that the new release replays nothing there
+
+        with_setting = load(PROGRAM + 'CHANGED_CODE = "report"', LYING_MARKER)
         for node_id in (1, 2, 3):
-            await cluster.deploy(node_id, new, changed_code="report")
+            await cluster.deploy(node_id, with_setting, changed_code="report")
             await cluster.wait_settled()
         assert [await cluster.total(node_id) for node_id in (1, 2, 3)] == [240, 238, 238]
 
         with pytest.raises(MembershipError, match=r"differ in Billing\.total.*version set ADDR 2 --force"):
             await cluster[2].raft.set_version(2)
 
+        command = ("version", "set", cluster.addrs[2], "2", "--force", f"--timeout={TIMEOUT}")
+
         async def is_forced() -> bool:
-            done = await asyncio.to_thread(raftify_cli, tmp_path, "version", "set", cluster.addrs[2], "2", "--force")
-            assert "differ" not in done.stderr
+            """After a pause, the leader may not have heard from every member yet."""
+            done = await asyncio.to_thread(raftify_cli, tmp_path, *command)
+            assert "states differ" not in done.stderr
             return done.returncode == 0
 
         await until(is_forced)

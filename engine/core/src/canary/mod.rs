@@ -50,10 +50,14 @@ pub(crate) fn record_start(local: &Local, consensus: &Consensus) -> ReleaseRecor
     record.is_new |= running != 0 && consensus.last_index() <= FOUNDING_INDEX;
     record.note(running);
 
-    if running == record.state_release {
-        // Turning the setting off is the operator's way to keep the state.
-        record.has_unrelated_difference |= record.invalid.take_if(|_| !local.config.canary).is_some();
-    } else if !record.is_invalid() && !record.is_earlier(running) {
+    if record.is_earlier(running) {
+        return record;
+    }
+    if !local.config.canary {
+        // This is the operator's way to keep the state. The setting may be in the source, and so change the id.
+        record.has_unrelated_difference |= record.invalid.take().is_some();
+    }
+    if running != record.state_release && !record.is_invalid() {
         take_over(&mut record, local, consensus.commit_index());
     }
     record
@@ -153,16 +157,25 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
 
     if !is_healing(local) {
         let edits = if record.edits.is_empty() { String::new() } else { format!(" {}.", record.edits) };
+        let repair = format!("`raftify_cli repair ADDR --from {}`", invalid.majority.first()?);
+        let lacks_id = |id: &NodeId| peers.report(*id).is_some_and(|report| report.release.is_none());
+        let healing = match invalid.majority.iter().any(lacks_id) {
+            true => {
+                format!("run {repair} before it gets traffic, because that raftify release heals no node by itself")
+            }
+            false => format!("the node takes the majority's state. If the cause is gone already, run {repair}"),
+        };
         return Some(format!(
             "its state is invalid, because under this release {finding}.{edits} Upgrade no other node. Start the \
-             previous release or a corrected one here, and the node takes the majority's state. If the edits are not \
-             the cause, because the commands were never deterministic, restart it with changed_code=\"report\""
+             previous release or a corrected one here, and {healing}. If the commands were never deterministic, \
+             restart this node with changed_code=\"report\""
         ));
     }
 
+    let may_still_connect = local.now < local.began.saturating_add(local.stall_timeout());
     let progress = match obstacle {
         Some(obstacle) => format!("This is paused: {obstacle}"),
-        None if donors(local, peers).is_empty() => {
+        None if !may_still_connect && donors(local, peers).is_empty() => {
             "No connected member can send one: it must agree with the majority, and run a raftify release after 0.6.0. \
              Start such a member, or choose the state to keep with `raftify_cli repair ADDR --from NODE`"
                 .into()

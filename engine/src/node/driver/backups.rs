@@ -48,6 +48,11 @@ impl Backups {
     /// applying while a snapshot keeps its write-ahead log full, and the push form does so during any snapshot.
     pub fn tick(&mut self, core: &mut Core) {
         self.waiting.retain(|request| !request.control.done.is_closed());
+        if core.has_invalid_state() {
+            for request in self.waiting.drain(..) {
+                let _ = request.control.done.send(Err("this node's state is invalid; use another member".into()));
+            }
+        }
         self.ask(core);
         let Some((.., control)) = &self.running else { return };
         let at = core.positions();
