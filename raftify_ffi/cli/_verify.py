@@ -69,8 +69,9 @@ def verify(addr: str, timeout: float, output: str) -> None:
         if result.last and not differences and len(result.last.compared) > 1:
             _render.line(f"the states of {_differences.nodes(result.last.compared)} are equal")
     if differences or skipped:
-        for text in _differences.held_back(_status.view_of(addr, timeout).statuses).values():
-            _render.line(text, err=True)
+        held_back = _differences.held_back(_status.view_of(addr, timeout).statuses)
+        if held_back:
+            raise CliError(". ".join(held_back.values()), ExitCode.UNHEALTHY)
     if differences:
         command = _differences.repair_command(newest["addr"])
         raise CliError(f"the members' states differ. {_differences.REPAIR_ADVICE}: {command}", ExitCode.UNHEALTHY)

@@ -113,7 +113,7 @@ async def test_a_leading_canary_is_held_back_until_it_is_rolled_back(
             await cluster[1].raft.snapshot()
         with pytest.raises(NotLeader, match="state is invalid"):
             cluster[1].raft.stale_read(lambda state: state.total)
-        async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+        async with RaftServiceClient.connect(cluster.addrs[1]) as client:
             assert await client.call(cluster.old.Billing.show) == 238
 
         await cluster.deploy(1, new)

@@ -136,11 +136,12 @@ impl Driver {
         }
     }
 
-    /// Redirects a client if this node's application is too old to serve the request, or its disk is full. Another
-    /// member can serve it.
+    /// Redirects a client if this node's application is too old to serve the request, its state is invalid, or its
+    /// disk is full. Another member can serve it.
     fn for_a_client(&self, error: Error) -> Error {
         let is_paused = error.code == ErrorCode::DiskFull && error.path.is_none();
-        if !is_paused && (error.code != ErrorCode::FormatTooNew || error.committed != Committed::No) {
+        let is_invalid = error.code == ErrorCode::NotLeader && self.core.has_invalid_state();
+        if !is_paused && !is_invalid && (error.code != ErrorCode::FormatTooNew || error.committed != Committed::No) {
             return error;
         }
         let leader = self.core.status().leader_id.filter(|id| *id != self.options.node_id);
