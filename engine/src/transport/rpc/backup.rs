@@ -219,8 +219,6 @@ async fn committed(gate: &Gate, limit: Timeout) -> Result<u64> {
         match gate.ask(Request::Read, limit).await {
             Ok(Reply::ReadIndex(index)) => return Ok(index),
             Ok(_) => return Err(unexpected_reply()),
-            // A read waits for a leader, so only a node that cannot serve answers this. The client tries the next one.
-            Err(error) if error.code == ErrorCode::NotLeader => return Err(error),
             Err(error) if error.retryable() && left > 0 => left = left.saturating_sub(1),
             Err(error) => return Err(error),
         }
