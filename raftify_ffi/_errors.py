@@ -118,6 +118,8 @@ class InvalidArgument(RaftError, ValueError):
 class NotLeader(RaftError):
     """The request needs the leader, but went to another node. `leader_id` and `leader_addr` identify the leader, if
     known.
+
+    A node that is held back because its new release has computed another state rejects all calls with this error.
     """
 
 
@@ -454,7 +456,9 @@ class CorruptData(StorageError):
 
 @_status(-18)
 class WrongDirectory(StorageError):
-    """The directory belongs to another node, cluster or application."""
+    """The directory belongs to another node, cluster or application, or the node refuses this release of the
+    application. The message then names the edits, and the ways out.
+    """
 
 
 @_status(-19)

@@ -57,6 +57,7 @@ from .error_log import ErrorLog
 from .faults import WRONG_DATA, is_node_fault
 from .global_settings import SettingsTracker
 from .host_faults import host_fault_remedy
+from .pause_notice import PauseNotice
 from .preparer import Preparer
 from .replies import OUTCOME, Replies, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
@@ -71,6 +72,8 @@ _UNCLAIMED_EXCEPTION_S: Final = 1.0
 _SMALL_RESULT_BYTES: Final = 1024
 _MAX_BATCH_RESULT_BYTES: Final = 1 << 20
 _pack_outcome: Final = OUTCOME.pack
+#: These neither wait for running queries nor abandon them.
+_READ_ONLY_REQUESTS: Final = (SnapshotRequest, DigestRequest)
 
 
 class MachineStopped(Exception):
@@ -136,6 +139,8 @@ class Applier:
         self._preparer = Preparer(store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
         self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log)
+        #: Keeps a long activation from counting as a stuck command (S42, choice of leader).
+        self._upgrade_notice = PauseNotice(node)
         self._digester = Digester(store.digests, self.scheduler, self._replies, log)
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
@@ -173,7 +178,7 @@ class Applier:
             self._settings.start()
             while not self._stopping:
                 if self._requests:
-                    if self.scheduler.reading and not isinstance(self._requests[0], SnapshotRequest):
+                    if self.scheduler.reading and not isinstance(self._requests[0], _READ_ONLY_REQUESTS):
                         await self.scheduler.unread()
                         if self._stopping:
                             break
@@ -379,7 +384,8 @@ class Applier:
             self.scheduler.busy = True
             self._settings.resume()
             try:
-                await self._store.upgrade(version, index, format)
+                with self._upgrade_notice.during_pause():
+                    await self._store.upgrade(version, index, format)
             except Exception as error:
                 if is_node_fault(error):
                     self._machine_failed(request, index, "upgrade", error)
@@ -388,6 +394,10 @@ class Applier:
                 text = text_of(error).encode("utf-8", "replace")
                 outcomes = OUTCOME.pack(index, 1, len(text)) + text
             except BaseException as error:
+                if self._stopping and isinstance(error, asyncio.CancelledError):
+                    self.fault, self.fault_reported = error, True  # no reader may see this state
+                    self._log.warning("stopped while activating version %d; its next start repeats that", version)
+                    raise MachineStopped from error
                 self._machine_failed(request, index, "upgrade", error)
             finally:
                 self.scheduler.busy = False

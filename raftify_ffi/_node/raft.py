@@ -19,7 +19,7 @@ from .._calls import integrity
 from .._calls.calls import Path
 from .._calls.query_calls import question_of
 from .._calls.selections import NodeAt, Within
-from .._errors import Closed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout, plain_copy
+from .._errors import Closed, InvalidArgument, InvalidConfig, NotLeader, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.logs import raft_log
 from .._ffi.node import NativeNode
@@ -585,13 +585,17 @@ class Raft(Generic[S]):
         """Returns `fn(store)` for this node's current state, without contacting the cluster.
 
         The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
+        The same goes for the activation of a class version.
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.
+            NotLeader: The node is held back, because its state is invalid.
         """
         node = self._caller.node()
         if asyncio.get_running_loop() is not node.home:
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
+        if node.was_held_back and node.has_invalid_state():
+            raise NotLeader(f"{node.name} cannot serve requests: {node.status().error}", retryable=True)
         return run_reader(fn, self.store)
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
@@ -860,20 +864,23 @@ class Raft(Generic[S]):
 
     # ---- maintenance -------------------------------------------------------------------------------------------------
 
-    async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+    async def set_version(self, version: int, *, force: bool = False, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the store on all members, at the same log entry.
 
         A store's versions come from its `Replicated` class, or its `applies_versions`. Returns once this node's
         store has switched to the new version. You cannot go back to an earlier one.
 
+        No version is activated while the members' states differ, unless you pass `force=True`.
+
         Raises:
-            MembershipError: A member is unavailable or does not support the version. The message names it. Nothing
-                was changed.
+            MembershipError: A member is unavailable or does not support the version, or the states differ. The
+                message says which. Nothing was changed.
             ApplyError: The class's `upgrade` or an `on_activation` method raised, and the class keeps running the
                 previous version. If `committed` is False, a check failed beforehand, and you can still roll back.
         """
         refuse_inside_store("set_version()")
-        await set_version(self._caller, self._node_store, checked("version", "count", version), timeout)
+        number = checked("version", "count", version)
+        await set_version(self._caller, self._node_store, number, timeout, force=force)
 
     async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
         """Sets the cluster's state quota, and enforces it. The value survives restarts and leader changes.

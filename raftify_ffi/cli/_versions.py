@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from .._ffi.library import is_development_build
 from . import _cluster, _options, _render, _status
+from ._activation import ActivationWatch
 from ._exit import CliError
 from ._library_format import describe_format, format_of
+
+if TYPE_CHECKING:
+    from .._client.client import RaftServiceClient
 
 
 @click.group(invoke_without_command=True, short_help="Show the version of the package, or of the state machine.")
@@ -79,19 +84,31 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
             "older versions are no longer needed, and can be removed. To restore a backup or an archive from before "
             f"index {since}, keep a release that has them"
         )
+    has_newer = any(max(one["knows"] or [0]) > in_force for one in members)
+    if has_newer and (newest.get("verification") or {}).get("differences"):
+        console.print("no version is activated while the members' states differ; see `raftify_cli verify ADDR`")
     console.print(_render.styled(describe_format(newest)))
 
 
 @version.command("set", short_help="Activate the next version.")
 @_options.any_node
 @click.argument("number", type=click.IntRange(min=1), metavar="VERSION")
+@click.option("--force", is_flag=True, help="Activate it even if the members' states differ.")
 @_options.changes
-def version_set(addr: str, number: int, timeout: float, output: str) -> None:
+def version_set(addr: str, number: int, force: bool, timeout: float, output: str) -> None:
     """Activate VERSION of the cluster's state machine, on all members at the same log entry.
 
-    Every member must run an application that supports it. Activation cannot be undone.
+    Every member must run an application that supports it, and their states must not differ. Activation
+    cannot be undone. While the nodes convert their state, this shows their progress, and waits beyond --timeout.
     """
-    _cluster.change(addr, timeout, lambda client: client.set_version(number, timeout=timeout))
+
+    def activate(client: RaftServiceClient) -> Awaitable[None]:
+        return client.set_version(number, force=force, timeout=timeout)
+
+    watch = ActivationWatch(_cluster.split_addrs([addr]), number, timeout, shows_progress=output != "json")
+    leader = _cluster.change(addr, timeout, lambda client: watch.follow(activate(client)))
+    if leader is not None:
+        _cluster.change(leader, timeout, activate)  # only a reply proves it, and repeating it is harmless
     _render.say(output, f"version {number} is active", {"version": number})
 
 

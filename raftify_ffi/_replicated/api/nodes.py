@@ -3,30 +3,70 @@
 from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine, machine_of
 from ..machine.queries import answer_local_query
-from ..releases.code_hashes import DEFAULT_PREFIX, Fingerprint, hook_name, shown_name
-from ..releases.comparison import Comparison, Release, release_of, unused_upgrade
-from ..releases.fingerprint import fingerprint_of
+from ..releases.cluster_check import ClusterView, Outcome
+from ..releases.comparison import Comparison, unused_upgrade
+from ..releases.dry_run import DryRun
+from ..releases.hash_comparison import HashComparison, ReplayDifference
+from ..releases.hashing.fingerprint import fingerprint_of
+from ..releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict, listed_commands
+from ..releases.record import Record, read_record, record_archived_code, record_recovered_code
+from ..releases.refusals import check_directory, check_row_defaults, conflict_with_member
+from ..releases.release import Announcement, Release, Start, release_of
+from ..releases.replay_reports import difference_text, unchecked_text
+from ..releases.reports import MemberDifferences, ReplayedChanges, members_text, uninspectable_text, waiting_text
+from ..releases.source_reader import source_digests_of
+from ..releases.source_syntax import digest_module
+from ..releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
 from ..size.estimate import TIME_SHARE, StateSize
 from ..versions.preflight import needs_carry_over
-from ..versions.schema import Change, listed
+from ..versions.schema import Change
 
 __all__ = [
-    "DEFAULT_PREFIX",
+    "STATE_HASHES_FILE",
     "TIME_SHARE",
+    "Action",
+    "Announcement",
     "Change",
+    "ClusterView",
     "Comparison",
-    "Fingerprint",
+    "DryRun",
+    "HashComparison",
+    "HashedSlice",
+    "Likeness",
     "Machine",
+    "MemberDifferences",
+    "Occasion",
+    "Outcome",
+    "Pair",
+    "Policy",
+    "Record",
     "Release",
+    "ReleaseIds",
+    "ReplayDifference",
+    "ReplayedChanges",
+    "Start",
+    "StateHashes",
     "StateSize",
+    "Verdict",
     "answer_local_query",
+    "check_directory",
+    "check_row_defaults",
+    "conflict_with_member",
+    "difference_text",
+    "digest_module",
     "fingerprint_of",
-    "hook_name",
     "inactive_fields",
-    "listed",
+    "listed_commands",
     "machine_of",
+    "members_text",
     "needs_carry_over",
+    "read_record",
+    "record_archived_code",
+    "record_recovered_code",
     "release_of",
-    "shown_name",
+    "source_digests_of",
+    "unchecked_text",
+    "uninspectable_text",
     "unused_upgrade",
+    "waiting_text",
 ]

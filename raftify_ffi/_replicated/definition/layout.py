@@ -18,7 +18,7 @@ import msgspec
 from ..._legacy.format_1_messages import message_in
 from ..._util.introspect import signature
 from ..codec.added_values import find_value
-from ..codec.annotations import Kind, analyze_type, kind_at
+from ..codec.annotations import Kind, OlderKinds, analyze_type, kind_at
 from ..codec.shapes import Shape
 from ..codec.validation import check_shape
 from ..codec.values import Codec
@@ -82,20 +82,22 @@ class Layout:
         later = {name: Added(NO_FORMAT, one.default) for name, one in self.marked.items() if one.version > version}
         older = copy.copy(self)
         older.added = self.added | later
-        older.fields = {name: kind_at(kind, version) for name, kind in self.fields.items() if name not in later}
+        kinds = OlderKinds()
+        older.fields = {name: kinds.at(kind, version) for name, kind in self.fields.items() if name not in later}
         older.parts = {name: part.at(version) for name, part in self.parts.items() if name not in later}
-        older.commands = {name: signature.at(version) for name, signature in self.commands.items()}
+        older.commands = {name: signature.at(version, kinds) for name, signature in self.commands.items()}
         return older
 
-    def create_parts(self, version: int, state: Any) -> None:
-        """Creates the parts that this version adds, in the context of the entry that activates it."""
+    def create_parts(self, version: int, state: Any) -> Iterator[None]:
+        """Creates the parts that this version adds, in steps, and in the context of the entry that activates it."""
         for name, part in self.parts.items():
             if name in self.marked and self.marked[name].version == version:
                 state.__dict__[name] = self.marked[name].default()
             elif part.layout.parts and version in part.layout.marks:
                 value = part.of(state.__dict__)
                 for one in (value,) if part.key is None else value.values():
-                    part.layout.create_parts(version, one)
+                    yield from part.layout.create_parts(version, one)
+                    yield
 
     def commands_in(self, version: int, format: int | None) -> dict[str, Signature]:
         """Returns the commands of a class version in one library format, or in any if `format` is None."""

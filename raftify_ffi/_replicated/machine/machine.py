@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ..._apply.faults import LocalFault, has_memory
+from ..._apply.faults import has_memory
 from ..._capacity.admission import WorkShare
 from ..._capacity.limits import Limits
 from ..._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
@@ -40,15 +40,16 @@ from ..definition.replicated import Replicated, check_fields, versions_of
 from ..definition.signature import Signature, wrong_call
 from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
-from ..formats import CARRY_OVER_FORMAT, INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
+from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT, TOUCHED_FIELDS_FORMAT
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
-from ..snapshot.rows import Pacer, Reading, head_of, snapshot_of, whole
+from ..snapshot.rows import Reading, head_of, snapshot_of, whole
 from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
 from ..versions.requested_format import activation_formats, activation_obstacles, requested_format
 from .activation import Activation
+from .checkpoints import Checkpoints, checked_afterwards, with_checkpoints
 from .code_checks import CodeChecks
 from .dispatch import Dispatcher
 from .inactive_fields import Drafts, guard_fields
@@ -78,7 +79,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
     #: Exists once there is a state.
     _dispatcher: Dispatcher
 
-    def __init__(self, state: Replicated) -> None:
+    def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
+        """A blank object has not run `__init__`, so it cannot be the initial state of a cluster."""
         #: The interfaces of all versions: as callers see them, and in the library format of the last command.
         self.declared = versions_of(type(state))
         self.interfaces = in_format(self.declared, 1)
@@ -87,11 +89,12 @@ class Machine(Store, Digests, Quota, ShareOwner):
         check_marks(self.interface)
         lost: dict[str, str] = {}
         try:
-            check_fields(state, self.interface)
+            if not is_blank:
+                check_fields(state, self.interface)
             #: The paths to the parts that set alarms, by version.
             self.timed = {version: timed_parts(one) for version, one in self.declared.items()}
             #: The first log entry, in case this node bootstraps the cluster.
-            self.first = whole(self.interface, state, lost)
+            self.first = b"" if is_blank else whole(self.interface, state, lost)
         except TypeError as error:
             raise InvalidConfig(f"store: {error}", field="store", value=state) from None
         #: The reasons why this node refuses to bootstrap a new cluster.
@@ -117,17 +120,21 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.obstacles = activation_obstacles(type(state))
         #: The node sets this.
         self.code_checks: CodeChecks | None = None
+        #: The node sets this while a replay has hashes left to compare.
+        self.checkpoints: Checkpoints | None = None
         self.activation = Activation(self, self._moment)
         self.activates_versions = type(state).__raftify__.activate == "auto"
         self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
         self.activation_formats = activation_formats(type(state))
-        if CARRY_OVER_FORMAT in self.activation_formats.values():
-            self.joining_format = CARRY_OVER_FORMAT
+        if TOUCHED_FIELDS_FORMAT in self.activation_formats.values():
+            self.joining_format = TOUCHED_FIELDS_FORMAT
         self.digests = self.quota = self
         self.watched = Watched(lambda: self.interface, self._moment)
         #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
         self.repair_index: Callable[[], int] = int
         self._digests = ClassDigests()
+        #: Called with the cursor and the digest of each slice. The node sets it.
+        self.on_digest: Callable[[bytes, StateDigest], None] = lambda cursor, digest: None
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
         self.limits = Limits(self.size.accounts, self.size)
         self.use_plan(AMPLE_PLAN)
@@ -154,6 +161,18 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def index(self) -> int:
         """The index of the last command."""
         return self._moment.index
+
+    @property
+    def time_us(self) -> int:
+        """The time of the last command."""
+        return round(self._moment.now * 1e6)
+
+    def blank_copy(self) -> Machine:
+        """Returns a machine of the same class that has no state, and repeats no warnings."""
+        kind: Any = type(self._own)
+        copy = Machine(kind.__new__(kind), is_blank=True)
+        copy._warned = self._warned
+        return copy
 
     @property
     def alarmed(self) -> asyncio.Event:
@@ -203,7 +222,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """Hashes a slice of the state, for comparison with the other nodes."""
         if not self.has_begun:
             return StateDigest([])
-        return await self._digests.digest(self.interface, self.state, cursor)
+        digest = await self._digests.digest(self.interface, self.state, cursor)
+        self.on_digest(cursor, digest)
+        return digest
 
     # ---- commands ----------------------------------------------------------------------------------------------------
 
@@ -214,14 +235,19 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
         if self.size.is_copying or (self.code_checks is not None and self.code_checks.needs_cluster):
             return self._enter_batch_later(batch)
-        return self._enter_batch(batch)
+        return self._enter_checked_batch(batch)
 
     async def _enter_batch_later(self, batch: Batch) -> Apply:
         if self.code_checks is not None:
-            await self.code_checks.check_cluster(batch.version)
+            last_index = max(index for index, _, _ in batch.positions())
+            await self.code_checks.check_cluster(batch.version, last_index)
         if self.size.is_copying:
             await self.size.finish_copy()
-        return self._enter_batch(batch)
+        return self._enter_checked_batch(batch)
+
+    def _enter_checked_batch(self, batch: Batch) -> Apply:
+        apply = self._enter_batch(batch)
+        return apply if self.checkpoints is None else with_checkpoints(apply, batch, self.checkpoints)
 
     def _enter_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
         positions = ENTRY_POSITION.iter_unpack(batch.table)
@@ -348,20 +374,15 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """
         self._moment.index = index
         self._raise_format(format)
-        await self.activation.advance_to(version, index)
+        async with checked_afterwards(self.checkpoints, index):
+            await self.activation.advance_to(version, index)
 
-    async def undo_activation(self, saved: list[bytes]) -> None:
-        """Restores the snapshot that was taken before a failed activation."""
+    async def reload(self, chunks: AsyncIterator[bytes]) -> None:
+        """Replaces the state with its own snapshot."""
         reading = Reading(self.declared, self._moment)
-        pacer = Pacer()
-        try:
-            for chunk in saved:
-                for _ in reading.take(chunk):
-                    await pacer.rest()
-            self._remove_undeclared()
-            self._replace_state(reading)
-        except Exception as error:
-            raise LocalFault(f"cannot restore the state from before the failed activation: {error!r}") from error
+        await reading.take_all(chunks)
+        self._remove_undeclared()
+        self._replace_state(reading)
 
     def object_for(self, interface: Interface) -> Any:
         """Returns an object for the state of that version."""

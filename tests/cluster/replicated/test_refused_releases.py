@@ -26,11 +26,11 @@ from raftify_ffi import (
     Refused,
     WrongDirectory,
 )
+from raftify_ffi._bridge.recording import recorded
 from raftify_ffi._model.call_format import split_expected
 from raftify_ffi._node.changed_code import CodeWatch
 from raftify_ffi._replicated.machine import next_state
 from raftify_ffi.testing import RaftClusters
-from raftify_ffi.testing._recording import recorded
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 from support.harness import QUICK_ELECTIONS, free_addrs, peer_list, quick_config
 from support.polling import TIMEOUT, until
@@ -172,9 +172,9 @@ class RefusedVoters:
 
 def comparisons_delayed() -> AbstractContextManager[object]:
     """Lets replication and elections win their race against the comparison, except on node 1."""
-    compare = CodeWatch._compare_with_leader
+    compare = CodeWatch._compare_with_cluster
     return mock.patch.object(
-        CodeWatch, "_compare_with_leader", lambda watch, version: watch._node_id == 1 and compare(watch, version)
+        CodeWatch, "_compare_with_cluster", lambda watch, *args: watch._node_id == 1 and compare(watch, *args)
     )
 
 

@@ -9,7 +9,7 @@ use raft::ProgressState;
 use super::compare::{first_difference, merged, printable, MAX_DIFFERENCES};
 use super::{differences, Checks};
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::{micros, Micros};
+use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::own_entries::OwnEntries;
@@ -19,8 +19,6 @@ use crate::types::cluster::NodeId;
 use crate::types::entry_kind::EntryKind;
 use crate::types::verification::{CheckRecord, Difference, DigestPart, PassResult, Slice, SliceDigest};
 
-/// The rest after a slice, as a multiple of its cost. Background checks then take 1.7% of a node's time.
-const REST_FACTOR: u64 = 60;
 /// The assumed cost of a slice's log entry and messages.
 const ENTRY_COST_US: Micros = 300;
 /// Unused time that may be spent later, so that a small state is checked without a rest.
@@ -144,7 +142,8 @@ pub(super) struct Schedule {
     checked: BTreeMap<NodeId, u64>,
 }
 
-/// Returns the start number of a member that can take part in a pass, or the reason why it cannot.
+/// Returns the start number of a member that can take part in a pass, or the reason why it cannot. The number also
+/// changes when the member is healed, because it must then be compared again (S48, canary).
 pub(crate) fn available_start(
     local: &Local,
     consensus: &Consensus,
@@ -154,11 +153,16 @@ pub(crate) fn available_start(
     id: NodeId,
 ) -> Result<u64, &'static str> {
     let start = peers.reachable_start(local, consensus, id).ok_or("it is not connected")?;
+    let healed_index = match id == local.id {
+        true => local.identity.releases.healed_index,
+        false => peers.release(id).map_or(0, |it| it.healed_index),
+    };
     match consensus.progress(id) {
         None => Err("it was removed"),
         Some(progress) if progress.state == ProgressState::Snapshot => Err("it is receiving a snapshot"),
         Some(_) if !repairs.has_finished(local, consensus, pipeline, id) => Err("it has not finished the repair"),
-        Some(_) => Ok(start),
+        Some(_) if peers.has_invalid_state(id) => Err("it is held back, because its state is invalid"),
+        Some(_) => Ok(start.wrapping_add(healed_index)),
     }
 }
 
@@ -174,6 +178,17 @@ impl Checks {
     /// Drops the running pass, because a repair replaces the states that it compares.
     pub(crate) fn cancel_pass(&mut self) {
         (self.schedule.pass, self.running, self.due) = (None, None, None);
+    }
+
+    /// Sets the members that want prompt passes. A new one waits neither for a rest, nor for a background pass that
+    /// has left it out (S48, canary).
+    pub(crate) fn set_canaries(&mut self, local: &Local, canaries: &[NodeId], availability: Availability<'_>) {
+        let starts = || canaries.iter().filter_map(|id| Some((*id, availability(*id).ok()?)));
+        if self.pace.update(local, starts()) {
+            let lacks_one = |pass: &Pass| starts().any(|(id, start)| pass.starts.get(&id) != Some(&start));
+            self.schedule.pass.take_if(|pass| pass.requested_index == 0 && lacks_one(pass));
+            self.schedule.rested_at = 0;
+        }
     }
 
     /// Returns whether the digest is that of the awaited slice.
@@ -239,13 +254,15 @@ impl Checks {
             }
         }
         let schedule = &self.schedule;
-        let interval = micros(local.config.verify_interval);
+        let interval = self.pace.interval(local);
         let is_time = interval > 0 && local.now >= schedule.began_at.saturating_add(interval).max(schedule.rested_at);
         let changed = self.changed_index > schedule.covered_index
             || pass.starts.iter().any(|(id, start)| schedule.checked.get(id) != Some(start));
         // A lone member still has to clear the alarm after the others were removed.
         let useful = pass.starts.len() > 1 || (pass.skipped.is_empty() && !differences(&local.cluster).is_empty());
-        (requested_index != 0 || (is_time && changed && useful)).then(|| {
+        // An application with a fingerprint records its hashes, even if it is alone (S47, checked replay).
+        let records_alone = !local.config.code.is_empty() && local.cluster.voters == [local.id];
+        (requested_index != 0 || (is_time && changed && (useful || records_alone))).then(|| {
             self.schedule.began_at = local.now;
             pass
         })
@@ -272,7 +289,7 @@ impl Checks {
         let schedule = &mut self.schedule;
         if pass.requested_index == 0 {
             let cost = awaited.digests.values().map(|digest| digest.cost_us).max().unwrap_or(0);
-            let rest = cost.saturating_add(ENTRY_COST_US).saturating_mul(REST_FACTOR).min(MAX_REST_US);
+            let rest = self.pace.rest(cost.saturating_add(ENTRY_COST_US), schedule.began_at).min(MAX_REST_US);
             schedule.rested_at = schedule.rested_at.max(local.now.saturating_sub(BURST_US)).saturating_add(rest);
         }
         pass.evaluate(local.id, awaited, differences(&local.cluster));

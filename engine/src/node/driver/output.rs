@@ -26,7 +26,8 @@ fn describe(Difference { label, index, groups }: &Difference) -> String {
     let groups: Vec<String> = groups.iter().map(group).collect();
     let part = if label.is_empty() { String::new() } else { format!(" in {label}") };
     format!(
-        "the members' states differ{part} at index {index}: {}. All nodes keep running, and may give different answers. Fix the cause, \
+        "the members' states differ{part} at index {index}: {}. Nodes may give different answers. If an upgraded \
+         node reports that its state is invalid, roll it back. Otherwise fix the cause, \
          decide which node is right, and run `raftify_cli repair ADDR --from NODE`",
         groups.join(" vs ")
     )
@@ -135,11 +136,12 @@ impl Driver {
         }
     }
 
-    /// Redirects a client if this node's application is too old to serve the request, or its disk is full. Another
-    /// member can serve it.
+    /// Redirects a client if this node's application is too old to serve the request, its state is invalid, or its
+    /// disk is full. Another member can serve it.
     fn for_a_client(&self, error: Error) -> Error {
         let is_paused = error.code == ErrorCode::DiskFull && error.path.is_none();
-        if !is_paused && (error.code != ErrorCode::FormatTooNew || error.committed != Committed::No) {
+        let is_invalid = error.code == ErrorCode::NotLeader && self.core.has_invalid_state();
+        if !is_paused && !is_invalid && (error.code != ErrorCode::FormatTooNew || error.committed != Committed::No) {
             return error;
         }
         let leader = self.core.status().leader_id.filter(|id| *id != self.options.node_id);
@@ -170,7 +172,11 @@ impl Driver {
         let level = match handover.reason {
             Reason::Priority | Reason::InheritedBacklog => slog::Level::Info,
             // These problems have their own messages.
-            Reason::HungDisk | Reason::ShortDisk | Reason::MissingVersion | Reason::FailedRepair => slog::Level::Info,
+            Reason::HungDisk
+            | Reason::ShortDisk
+            | Reason::MissingVersion
+            | Reason::InvalidState
+            | Reason::FailedRepair => slog::Level::Info,
             _ => slog::Level::Warning,
         };
         self.log(level, "raft", || handover.to_string());
