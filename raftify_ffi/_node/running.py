@@ -58,7 +58,7 @@ class RunningNode:
         self.started: Latch[RaftError | None] = Latch()
         #: Whether the store has caught up with the commit index at some point since startup.
         self.caught_up = False
-        #: Whether the engine has ever held this node back. It spares `stale_read` a look at the status.
+        #: Whether the engine has ever held this node back. If not, `stale_read` need not read the status.
         self.was_held_back = False
         #: False once the node has begun its final snapshot.
         self.accepts_proposals = True

@@ -50,6 +50,12 @@ OPTIONS = [
 MOVED_IMPORTS = {
     "_replicated.machine import Machine": "_replicated.machine.machine import Machine",
 }
+#: Checks of a command's whole output, which has since gained lines.
+EXTENDED_OUTPUTS = {
+    '(done.returncode, done.stdout) == (1, f"unmarked: {error}")': (
+        'done.returncode == 1 and f"unmarked: {error}" in done.stdout'
+    ),
+}
 
 
 def extract(commit: str, tree: Path) -> None:
@@ -61,11 +67,13 @@ def extract(commit: str, tree: Path) -> None:
     (tree / "dist").symlink_to(ROOT / "dist")
 
 
-def update_private_imports(tree: Path) -> None:
+def update_tests(tree: Path) -> None:
     for file in (tree / "tests").rglob("*.py"):
         source = file.read_text(encoding="utf-8")
         for old, new in MOVED_IMPORTS.items():
             source = source.replace(f"from raftify_ffi.{old}", f"from raftify_ffi.{new}")
+        for old, new in EXTENDED_OUTPUTS.items():
+            source = source.replace(old, new)
         file.write_text(source, encoding="utf-8")
 
 
@@ -89,7 +97,7 @@ def main(commit: str, *options: str) -> int:
     with tempfile.TemporaryDirectory(prefix=f"raftify-{commit}-") as directory:
         tree = Path(directory)
         extract(commit, tree)
-        update_private_imports(tree)
+        update_tests(tree)
         check_imported_package(tree)
 
         tests = [f"tests/{test}" for test in TESTS]

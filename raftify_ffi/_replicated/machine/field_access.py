@@ -39,7 +39,7 @@ class FieldAccess:
         self._owners = [*old.owners(), *new.owners()]
         #: The attributes of both versions and of their parts.
         self.names = {name for _, _, layout in self._owners for name in layout.attributes}
-        #: Those that have been used and saved, in any object, and those that only got another value.
+        #: The names that were used and saved, in any object, and the names that were only assigned.
         self.touched: set[str] = set()
         self.assigned: set[str] = set()
 
