@@ -162,13 +162,14 @@ async def test_the_status_counts_rejected_queries(tmp_path: Path) -> None:
         await until(lambda: raft.status.overload_timeouts)
 
 
-async def test_another_client_and_the_importers_own_renewals_pass_an_import(tmp_path: Path) -> None:
+async def test_another_client_and_the_importers_own_renewals_pass_an_import(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("raftify_ffi.kit._common.heartbeats._COPY_DELAY_FRACTION", 2 / TIMEOUT)
     async with (
         LoopCluster(Shop, tmp_path, nodes=1) as cluster,
         RaftServiceClient.connect(cluster.leader.raft.addr) as importer,
         RaftServiceClient.connect(cluster.leader.raft.addr) as other,
     ):
-        leases = PartProxy(caller_of(importer), PartPath(("leases",)), 8.0)
+        leases = PartProxy(caller_of(importer), PartPath(("leases",)), TIMEOUT)
         await importer.within(TIMEOUT).call(Shop.order, 0)
         await leases.call(kit.Leases.renew, [])
 
@@ -192,10 +193,13 @@ async def test_overload_is_reported_while_the_probes_pass(tmp_path: Path) -> Non
         load = asyncio.create_task(overload())
         try:
             await until(lambda: raft.status.overloaded and raft.status.overload_timeouts)
-            result = await asyncio.to_thread(raftify_cli, tmp_path, "health", raft.addr, f"--timeout={TIMEOUT}")
+            # A pause of this process interrupts the overload, and with it the reports.
+            result = await until(
+                lambda: asyncio.to_thread(raftify_cli, tmp_path, "health", raft.addr, f"--timeout={TIMEOUT}"),
+                lambda done: "the cluster is overloaded" in done.stderr,
+            )
             assert result.returncode == ExitCode.UNHEALTHY
-            assert "the cluster is overloaded" in result.stderr
-            assert 'raftify_overloaded{node_id="1"} 1\n' in raft.metrics()
+            await until(lambda: 'raftify_overloaded{node_id="1"} 1\n' in raft.metrics())
             assert raft.healthz() == await raft.readyz(timeout=TIMEOUT) == (200, "ok")
         finally:
             await cancel_all([load])

@@ -38,7 +38,7 @@ class Billing(Replicated):
         return self.total
 
 config = Config(
-    log_dir="data", changed_code="refuse", shutdown_snapshot_timeout=0, request_timeout=120, tick_interval=0.03
+    log_dir="data", changed_code="refuse", shutdown_snapshot_timeout=0, request_timeout=120, tick_interval=0.03, hung_write=120, hung_program=120
 )
 try:
     raft = Raft.build_blocking(1, sys.argv[1], Billing(), config)

@@ -53,7 +53,7 @@ def one_thread(monkeypatch):
 @asynccontextmanager
 async def node_and_client(tmp_path):
     async with (
-        one_node(tmp_path, Reports(), verify_interval=None) as raft,
+        one_node(tmp_path, Reports(), verify_interval=0) as raft,
         RaftServiceClient.connect(raft.addr) as client,
     ):
         await client.call(Reports.report, "a client's first call goes alone")

@@ -69,7 +69,7 @@ async def test_a_query_holds_up_the_event_loop_no_more_than_once(
 
 
 async def test_a_query_sees_one_state_however_long_it_takes(tmp_path: Path, gate: Gate) -> None:
-    async with one_node(tmp_path, Purse()) as raft:
+    async with one_node(tmp_path, Purse(), verify_interval=0) as raft:
         await raft.call(Purse.put, 1)
         async with RaftServiceClient.connect(raft.addr) as client:
             for caller in (raft, client):
@@ -146,7 +146,7 @@ async def test_queries_that_never_end_are_no_more_than_a_few(tmp_path: Path, gat
 
 @pytest.mark.parametrize("blocks_a_command", [False, True])
 async def test_a_node_is_closed_while_its_queries_run(tmp_path: Path, gate: Gate, blocks_a_command: bool) -> None:
-    async with one_node(tmp_path, Purse()) as raft:
+    async with one_node(tmp_path, Purse(), verify_interval=0) as raft:
         slow = asyncio.create_task(raft.within(None).call(Purse.slow))
         await gate.wait_for()
         if blocks_a_command:

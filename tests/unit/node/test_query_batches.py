@@ -129,7 +129,7 @@ async def test_a_query_that_waits_for_the_store_times_out_as_retryable(tmp_path,
         return await snapshot(machine)
 
     monkeypatch.setattr(Machine, "snapshot", held_snapshot)
-    async with one_node(tmp_path, Purse(), verify_interval=None) as raft:
+    async with one_node(tmp_path, Purse(), verify_interval=0) as raft:
         await raft.call(Purse.put, 0)
         taking = asyncio.create_task(raft.snapshot())
         await begun.wait()
