@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from functools import partial
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from support.harness import ProcessCluster, script
+from support.programs import migrating_node
 from support.programs.migrating_node import Old
 from support.running.child_environment import environment
 from support.running.processes import Process
@@ -42,7 +44,8 @@ def test_version_set_shows_progress_and_outlasts_its_timeout(tmp_path: Path) -> 
 
 @pytest.mark.deep
 @pytest.mark.prints_traceback("MemoryError")
-def test_nodes_that_an_upgrade_exhausts_name_ways_out_that_work(tmp_path: Path) -> None:
+@pytest.mark.parametrize("way_out", ["more memory", "a leaner upgrade"])
+def test_nodes_that_an_upgrade_exhausts_name_ways_out_that_work(tmp_path: Path, way_out: str) -> None:
     release = partial(script, NODE, changed_code="refuse")
     with ProcessCluster(tmp_path, release("old")) as cluster:
         with cluster.connect() as client:
@@ -60,9 +63,20 @@ def test_nodes_that_an_upgrade_exhausts_name_ways_out_that_work(tmp_path: Path) 
                 assert "accept_code" in node.process.wait_for_output("give the node more memory")
             assert cli.wait() != 0
 
-        cluster[1].start(release("greedy", "2000"), settle=False)
-        cluster[2].start(release("greedy", "2000"))
-        cluster[3].start(release("lean", "700"))
+        program = release("greedy", "2000")
+        if way_out == "a leaner upgrade":
+            edited = tmp_path / NODE
+            edited.write_text(Path(migrating_node.__file__).read_text().replace("    bytes(GREEDY_BYTES)\n", ""))
+            leaner = partial(script, edited, "greedy", "700", changed_code="refuse")
+            for node in cluster.nodes:
+                node.start(leaner(), settle=False)
+            refusal = cluster[1].process.wait_for_output('accept_code="')
+            cluster.kill()
+            program = leaner(accept_code=re.findall(r'accept_code="(\w+)"', refusal)[0])
+
+        for node in cluster.nodes:
+            node.program = program
+        cluster.start()
         with cluster[3].connect() as client:
             client.call(Old.add, "b")
             assert client.call(Old.first) == "A"
