@@ -39,6 +39,7 @@ nav:
           - operations/metrics.md
       - Maintain:
           - operations/upgrading.md
+          - operations/upgrading-older.md
           - operations/membership.md
           - operations/failover.md
           - operations/memory.md
@@ -101,6 +102,10 @@ nav:
       - internals/sql-pages.md
       - internals/older-releases.md
       - internals/archive.md
+      - Contributing:
+          - contributing/changes.md
+          - contributing/deep-tests.md
+          - contributing/releasing.md
 
 # `mkdocs build --strict` fails on each of these warnings.
 validation:

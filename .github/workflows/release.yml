@@ -1,4 +1,4 @@
-# CONTRIBUTING.md describes the release steps, and the settings that PyPI needs.
+# docs/contributing/releasing.md describes the release steps, and the settings that PyPI needs.
 name: Release
 
 on:

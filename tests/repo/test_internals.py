@@ -1,4 +1,4 @@
-"""The files, types and functions that docs/internals and CONTRIBUTING.md name exist."""
+"""The files, types and functions that the pages for contributors name exist."""
 
 import os
 import re
@@ -10,7 +10,7 @@ import pytest
 from support.locations import ROOT
 
 INTERNALS = ROOT / "docs" / "internals"
-PAGES = [ROOT / "CONTRIBUTING.md", *sorted(INTERNALS.glob("*.md"))]
+PAGES = [ROOT / "CONTRIBUTING.md", *sorted(ROOT.glob("docs/contributing/*.md")), *sorted(INTERNALS.glob("*.md"))]
 BUILD_FOLDERS = {".git", ".venv", "__pycache__", "build", "dist", "node_modules", "out", "target"}
 SOURCE_SUFFIXES = (".py", ".rs", ".h", ".proto", ".toml", ".mk", ".yml")
 #: The pages also name these, which are not in the repository.

@@ -1,4 +1,4 @@
-"""The files in deploy/, and the scripts of docs/operations/containers.md. CONTRIBUTING.md lists what is not tested."""
+"""The files in deploy/, and the scripts of docs/operations/containers.md. deep-tests.md lists what is not tested."""
 
 from __future__ import annotations
 
