@@ -14,6 +14,7 @@ import tempfile
 from pathlib import Path
 
 from raftify_ffi._ffi.library import library_path
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -50,11 +51,19 @@ OPTIONS = [
 MOVED_IMPORTS = {
     "_replicated.machine import Machine": "_replicated.machine.machine import Machine",
 }
-#: Checks of a command's whole output, which has since gained lines.
-EXTENDED_OUTPUTS = {
+#: Lines of the release's tests that assume more than its manual promises, and their replacements.
+CORRECTIONS = {
+    # The output of `rehearse` may gain lines.
     '(done.returncode, done.stdout) == (1, f"unmarked: {error}")': (
         'done.returncode == 1 and f"unmarked: {error}" in done.stdout'
     ),
+    # A later release may know more library formats.
+    "format 7; this release supports up to 6": (
+        f"format {NEWEST_FORMAT + 1}; this release supports up to {NEWEST_FORMAT}"
+    ),
+    '["raftify", 7, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
+    # A change that is forwarded to a silent leader has an unknown outcome, so wait for the election.
+    "failure.fail_process(self[node_id].process)": "failure.fail_process(self[node_id].process); self.leader()",
 }
 
 
@@ -72,7 +81,7 @@ def update_tests(tree: Path) -> None:
         source = file.read_text(encoding="utf-8")
         for old, new in MOVED_IMPORTS.items():
             source = source.replace(f"from raftify_ffi.{old}", f"from raftify_ffi.{new}")
-        for old, new in EXTENDED_OUTPUTS.items():
+        for old, new in CORRECTIONS.items():
             source = source.replace(old, new)
         file.write_text(source, encoding="utf-8")
 
