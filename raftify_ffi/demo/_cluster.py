@@ -136,7 +136,9 @@ class Cluster:
         term = int(leader.status["term"])
         if (leader.id, term) != (last.leader, last.term):
             self.reigns.append(Reign(time.monotonic(), leader.id, term, leader.first_of_term))
-            self.tell(f"node {leader.id} became the leader in term {term}")
+            # A leader that was only paused returns in the same term.
+            event = "is still" if term == last.term else "became"
+            self.tell(f"node {leader.id} {event} the leader in term {term}")
 
     def _follow_members(self) -> None:
         newest = max(

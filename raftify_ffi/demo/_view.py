@@ -15,7 +15,7 @@ from ._process import NodeProcess
 from ._writer import HISTORY_S, MIN_OUTAGE_S, Writer
 
 #: The number of recent events in a frame.
-MAX_EVENTS: Final = 12
+MAX_EVENTS: Final = 50
 
 
 class View:

@@ -8,6 +8,8 @@ const TICK_ENTRIES = 10;
 const TERM_COLOURS = 4;
 // The least width of a shaded pause, so that one of a few milliseconds is visible.
 const MIN_PAUSE_PX = 4;
+// The room for the label of a pause, such as "888 ms".
+const LABEL_PX = 68;
 // The range of the chart's logarithmic latency axis, in seconds.
 const LEAST = 0.0005, MOST = 1;
 
@@ -67,6 +69,10 @@ export function drawLine(canvas, frame, answers, now) {
   }
   to.stroke();
 
+  // Where labels would overlap, only the longest pause gets one.
+  const length = ([begun, until]) => until - begun;
+  gaps.sort((one, other) => length(other) - length(one));
+  const labels = [];
   for (const [begun, until] of gaps) {
     to.fillStyle = colour("bad");
     to.globalAlpha = 0.25;
@@ -74,7 +80,11 @@ export function drawLine(canvas, frame, answers, now) {
     to.globalAlpha = 1;
     to.textAlign = "center";
     to.font = "bold 15px system-ui, sans-serif";
-    to.fillText(duration(until - begun), Math.max(left + 30, Math.min((x(begun) + x(until)) / 2, width - 30)), top - 11);
+    const centre = Math.max(left + 30, Math.min((x(begun) + x(until)) / 2, width - 30));
+    if (labels.every(other => Math.abs(other - centre) >= LABEL_PX)) {
+      labels.push(centre);
+      to.fillText(duration(until - begun), centre, top - 11);
+    }
     to.font = "12px system-ui, sans-serif";
     to.fillStyle = colour("text");
     if (x(until) - x(begun) > to.measureText("no leader").width) to.fillText("no leader", (x(begun) + x(until)) / 2, top + 10);

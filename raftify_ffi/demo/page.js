@@ -92,9 +92,11 @@ function pulse(node) {
 function vote(node) {
   if (node.state === "ended") return "its data is still on disk";
   if (!node.term) return "has no data yet";
+  if (node.state === "starting") return "is loading its data";
   if (node.role !== "leader") return node.vote ? `voted for node ${node.vote} in term ${node.term}` : `has not voted in term ${node.term}`;
   const voters = frame.nodes.filter(one => one.term === node.term && one.vote === node.id).map(one => one.id);
-  return voters.length ? `elected by nodes ${voters.join(", ")} in term ${node.term}` : `leader in term ${node.term}`;
+  // Voters that have moved on to a later term no longer report this vote.
+  return voters.length > 1 ? `elected by nodes ${voters.join(", ")} in term ${node.term}` : `leader in term ${node.term}`;
 }
 
 function showNode(node, newest) {

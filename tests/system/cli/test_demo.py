@@ -276,3 +276,7 @@ async def use_the_page(browser: Browser, url: str) -> None:
         await browser.wait_for(f"innerWidth === {width} && document.documentElement.scrollWidth <= {width}")
         # The legend and all three nodes are visible without scrolling.
         await browser.wait_for(f"{boxes}.every(box => box.top >= 0 && box.bottom <= innerHeight)")
+        # The list has room for nine events, and scrolls to the others.
+        style = "getComputedStyle(document.querySelector('#news'))"
+        await browser.wait_for(f"parseFloat({style}.height) >= 9 * parseFloat({style}.lineHeight)")
+        assert await browser.wait_for(f"{style}.overflowY") == "auto"
