@@ -89,6 +89,7 @@ nav:
       - reference/events.md
       - reference/cli.md
       - reference/settings.md
+      - reference/metrics.md
       - reference/quota.md
       - reference/glossary.md
   - Internals:

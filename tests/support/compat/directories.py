@@ -1,5 +1,5 @@
 """Data directories of a whole cluster as one version wrote them, for later versions to open.
-`cd tests; python -m support.compat.directories` records those of today.
+`cd tests; python -m support.compat.directories` records the current ones.
 
 An archive holds the cluster twice: closed in order (`closed`) and killed (`kill`). It has three
 voters and a learner, one of them with LMDB, each with its directory. `expected.json` has the state

@@ -144,13 +144,6 @@ RECIPES = {
     ),
     "scaling-shard-0": _shard(0, first_port=7001),
     "scaling-shard-1": _shard(1, first_port=7004),
-    "metrics": Recipe(
-        KV | Page("docs/operations/metrics.md").saved("monitored.py"),
-        for_each_id("python monitored.py 1"),
-        counters.tutorial,
-        ready="Uvicorn running",
-        packages=["fastapi", "uvicorn"],
-    ),
     "web-servers": Recipe(
         KV | WEB_SERVERS.saved("server.py"),
         for_each_id(WEB_SERVERS.quote("python server.py 1")),

@@ -19,7 +19,6 @@ import pytest
 
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import nodes_in_one_loop, one_node, wait_settled
-from support.node.monitoring_requests import wait_for_status
 from support.plugins.skips import need
 from support.polling import TIMEOUT
 from support.running.doc_examples import Workspace, blocks_of, three_in, workspace_in
@@ -266,14 +265,3 @@ def test_the_tab_key_completes_a_command(workspace: Workspace, shell: str) -> No
 
 
 # ---- probes
-
-
-def test_the_web_server_of_the_page_answers_probes_and_metrics(workspace: Workspace) -> None:
-    for package in ("fastapi", "uvicorn"):
-        pytest.importorskip(package)
-    (workspace.directory / "monitored.py").write_text(workspace.adapt(PAGE["save monitored.py"]))
-    with workspace.start("python monitored.py 1") as server, workspace.start("python kv.py 2"):
-        for path, part in (("healthz", "ok"), ("readyz", "ok"), ("metrics", 'raftify_has_leader{node_id="1"} 1')):
-            wait_for_status(workspace.adapt("127.0.0.1:8001"), f"/{path}", 200, part)
-        server.interrupt(signal.SIGTERM)
-        assert server.wait(TIMEOUT) == 0

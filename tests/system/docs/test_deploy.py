@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from support.locations import ROOT
+from support.node.monitoring_requests import wait_for_status
 from support.plugins.skips import need
 from support.polling import TIMEOUT, eventually
 from support.running.doc_examples import Workspace, blocks_of, three_in, workspace_in
@@ -91,7 +92,8 @@ def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
     assert "Traceback" not in server.text()
 
 
-def test_a_web_server_beside_the_node_answers_to_the_end(workspace: Workspace) -> None:
+@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM], ids=lambda stop: stop.name)
+def test_a_web_server_beside_the_node_answers_to_the_end(workspace: Workspace, stop: signal.Signals) -> None:
     for package in ("fastapi", "uvicorn"):
         pytest.importorskip(package)
     save(workspace, "server.py")
@@ -107,8 +109,11 @@ def test_a_web_server_beside_the_node_answers_to_the_end(workspace: Workspace) -
             return answer if answer == [{"node-2": "was here", "node-3": "was here"}] else None
 
         eventually("it has what the others wrote", contents)
-        server.interrupt(signal.SIGINT)
-        server.wait_for_line("node 1 is shutting down after SIGINT")
+        for path, part in (("healthz", "ok"), ("readyz", "ok"), ("metrics", 'raftify_has_leader{node_id="1"} 1')):
+            wait_for_status(workspace.adapt("127.0.0.1:8001"), f"/{path}", 200, part)
+
+        server.interrupt(stop)
+        server.wait_for_line(f"node 1 is shutting down after {stop.name}")
         assert server.wait(TIMEOUT) == 0
         assert "Traceback" not in server.text()
 

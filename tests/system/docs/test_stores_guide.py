@@ -14,13 +14,14 @@ import pytest
 from raftify_ffi import Applied, ApplyError, Raft
 from raftify_ffi.testing import RaftClusters
 from support.harness import free_addrs, one_node, quick_config
-from support.running.doc_examples import blocks_of
+from support.locations import ROOT
+from support.running.doc_examples import blocks, blocks_of
 from support.running.source_modules import module_of
 
 # The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
-GUIDE = blocks_of("guides", "stores.md")
+GUIDE = blocks_of("guides", "stores.md") + blocks(ROOT / "examples" / "byte-stores.md")
 
 
 @pytest.fixture

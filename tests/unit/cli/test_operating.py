@@ -26,7 +26,7 @@ PAGE = {
 
 def test_every_block_of_the_page_is_run() -> None:
     shells = {f"complete {shell}" for shell in ("bash", "zsh", "fish")}
-    files = {f"save {name}" for name in ("monitored.py", "prometheus.yml", "alerts.yml")}
+    files = {f"save {name}" for name in ("prometheus.yml", "alerts.yml")}
     running = {"while the three processes run", "the new process", "while the new process runs"}
     assert PAGE.keys() == shells | files | running | {
         "while the learner runs",
