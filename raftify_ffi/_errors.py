@@ -219,7 +219,7 @@ class Refused(ApplyError):
     if the library rejected the call before it reached the log.
 
     Args:
-        message: The reason, for people to read.
+        message: The reason, for people to read. It is cut so that the whole refusal fits in 4,000 characters.
         code: A string for callers to compare. Codes that start with `raftify.` are reserved for the library.
         data: JSON-serializable details, which are converted to JSON and back. `code` and `data` together can be at
             most 3,000 characters of JSON.

@@ -30,7 +30,7 @@ _BOOTSTRAP_INDEX: Final = 1
 
 
 class _Run(Release):
-    """The release that has applied the entries after those of the previous run."""
+    """The release that has applied the entries since the previous run."""
 
     #: The last index that it may have applied. None if it is running or has crashed.
     until: int | None = None

@@ -38,7 +38,7 @@ pub(crate) struct Candidate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Admit,
-    /// This caller waits, and others may go on.
+    /// This caller waits, and others may continue.
     CallerWaits,
     AllWait,
 }

@@ -57,7 +57,7 @@ impl Facts<'_> {
     }
 }
 
-/// Returns those of these members that can hold this node back, if they are a majority. They are on an earlier release,
+/// Returns the given members that can hold this node back, if they are a majority. They are on an earlier release,
 /// and are neither disputed nor held back themselves. So the rule cannot hold back a majority.
 pub(crate) fn earlier_majority(facts: &Facts<'_>, record: &ReleaseRecord, among: &[NodeId]) -> Option<Vec<NodeId>> {
     let counts = |id: &NodeId| {

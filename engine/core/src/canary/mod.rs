@@ -161,7 +161,7 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
         let lacks_id = |id: &NodeId| peers.report(*id).is_some_and(|report| report.release.is_none());
         let healing = match invalid.majority.iter().any(lacks_id) {
             true => {
-                format!("run {repair} before it gets traffic, because that raftify release heals no node by itself")
+                format!("run {repair} before it gets traffic, because that raftify release has no automatic repair")
             }
             false => format!("the node takes the majority's state. If the cause is gone already, run {repair}"),
         };

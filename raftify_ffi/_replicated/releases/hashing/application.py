@@ -33,7 +33,7 @@ class Application:
         #: The files of the application's modules that the analysis has looked at, by module name.
         self.reached_files: dict[str, str] = {}
         self.oldest = versions[0].version
-        #: The root class and those of its parts, each with its name in the log.
+        #: The root class and its parts' classes, each with its name in the log.
         self.owners = {interface.cls: interface.name} | {one.cls: one.kind for one in interface.parts.values()}
         self._packages = {base.__module__.partition(".")[0] for cls in self.owners for base in cls.__mro__}
         kinds = [field.own for field in interface.fields.values()]
