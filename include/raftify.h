@@ -65,7 +65,7 @@
  *   pointer to Go memory. However, cgo rejects structs that point to Go memory, so use raftify_propose_row
  *   and raftify_apply_done_packed, and C.CString for the strings in a raftify_peer.
  * - JVM, .NET: use RAFTIFY_WAKE_NONE and a thread that blocks in raftify_queue_wait.
- * - Node.js: use RAFTIFY_WAKE_NONE. Call raftify_queue_wait on a pool thread, half a second at a time,
+ * - Node.js: share one queue with RAFTIFY_WAKE_NONE. Call raftify_queue_wait in a Worker, 500 ms at a time,
  *   because the process waits for that thread when it exits. Drain the queue on the event loop.
  * - Python, Ruby, and event loops in C: use RAFTIFY_WAKE_FD and add the descriptor to the loop.
  *

@@ -6,8 +6,8 @@
  *
  * It queries the cluster for the available methods. docs/internals/objects-format.md describes the wire format.
  */
-import { decode, encode } from '@msgpack/msgpack';
 import { Client, RaftifyError } from './raftify.js';
+import { decodeResult, encodeCall, formatJson, parseJson } from './values.js';
 
 const [addrs, name, ...given] = process.argv.slice(2);
 if (name === undefined) {
@@ -18,14 +18,14 @@ if (name === undefined) {
 // With a session, each command is applied at most once, even if the client retries it.
 const client = new Client(addrs, { session: true });
 try {
-  const known = decode(await client.query(encode(['raftify', 1, 'interface', {}])));
+  const known = decodeResult(await client.query(encodeCall('raftify', 1, 'interface', [])));
   const method = known.methods.find((/** @type {{ name: string }} */ method) => method.name === name);
   if (method === undefined) {
     throw new Error(`${known.class} has no ${name}; it has ${known.methods.map((one) => one.name).join(', ')}`);
   }
-  const call = encode([known.class, known.version, name, values(method.parameters, given)]);
+  const call = encodeCall(known.class, known.version, name, values(method.parameters, given));
   const answer = method.kind === 'command' ? await client.propose(call) : await client.query(call);
-  console.log(JSON.stringify(decode(answer)));
+  console.log(formatJson(decodeResult(answer)));
 } catch (error) {
   // This includes exceptions that the Python method raised.
   console.error(error instanceof RaftifyError ? `${error.code}: ${error.message}` : error.message);
@@ -45,8 +45,9 @@ function values(parameters, given) {
     const text = texts.get(parameter.name);
     texts.delete(parameter.name);
     if (text === undefined && !('default' in parameter)) throw new Error(`${parameter.name}=${parameter.type} is missing`);
-    return [parameter.name, text === undefined ? parameter.default : parameter.type === 'str' ? text : JSON.parse(text)];
+    if (text === undefined) return { ...parameter, value: parameter.default };
+    return { ...parameter, value: parameter.type === 'str' ? text : parseJson(text) };
   });
   if (texts.size > 0) throw new Error(`${name} takes no ${[...texts.keys()].join(', ')}`);
-  return Object.fromEntries(all);
+  return all;
 }

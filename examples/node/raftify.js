@@ -2,12 +2,15 @@
  * Node.js bindings for include/raftify.h, built on koffi: a Raft node and a cluster client. This file does not depend
  * on the rest of the example, so you can copy it into your project.
  *
- * A libuv worker thread waits on the node's event queue, so waiting never blocks the event loop. The event loop then
- * drains the queue and calls the state machine (the "pull form" in raftify.h). Commands are applied on the same thread
+ * All nodes and clients of a thread share one event queue, for which one helper thread waits. The event loop then
+ * drains the queue and calls the state machines (the "pull form" in raftify.h). Commands are applied on the same thread
  * that reads the state, so no locks are needed.
  *
- * 64-bit integers are represented as numbers. They are exact up to 2^53, far above any realistic log index.
+ * Log indexes are numbers, which are exact up to 2^53. A node id can be larger: pass it as a BigInt. Statuses and
+ * notices hold such integers as decimal strings, so that they stay exact and JSON.stringify accepts them.
  */
+import { setImmediate } from 'node:timers';
+import { Worker } from 'node:worker_threads';
 import koffi from 'koffi';
 
 const ABI_VERSION = 1;
@@ -21,6 +24,7 @@ const DEFAULT = -2; // RAFTIFY_TIMEOUT_DEFAULT
 const [EVENT, ENTRY] = [64, 48]; // sizes of raftify_event and raftify_entry on 64-bit systems
 const CAPACITY = 256; // maximum events per drain; other event loop tasks run between drains
 const PIECE = 1 << 20; // chunk size for reading a snapshot, in bytes
+const WAITER_START_TIMEOUT = 10_000; // how long the import waits for the helper thread, in milliseconds
 const ENDED = '{"code":-24,"name":"Closed","message":"the node was closed","committed":false,"retryable":true}';
 
 // raftify_node_start runs on a worker thread. koffi's default stack for async calls may be too small for a debug build
@@ -46,11 +50,10 @@ const c = Object.fromEntries(
     'int32_t raftify_runtime_new(_Out_ void **out, _Out_ void **error)',
     'int32_t raftify_runtime_free(void *runtime)',
     'int32_t raftify_queue_new(int32_t kind, void *, void *, void *, _Out_ void **out, _Out_ void **error)',
-    'int32_t raftify_queue_wait(void *queue, int64_t timeout)',
     'size_t raftify_queue_drain(void *queue, void *out, size_t capacity)',
-    'int32_t raftify_queue_free(void *queue)',
     'int32_t raftify_node_start(void *runtime, void *queue, void *config, uint64_t id, const char *addr, size_t,' +
       'raftify_peer *peers, size_t, int32_t given, void *machine, _Out_ void **out, _Out_ void **error)',
+    'uint64_t raftify_node_number(void *node)',
     'int32_t raftify_node_status(void *node, _Out_ raftify_text *out, void *len, _Out_ void **error)',
     'int32_t raftify_node_close(void *node, int64_t timeout)',
     'int32_t raftify_node_free(void *node)',
@@ -58,6 +61,8 @@ const c = Object.fromEntries(
     'int32_t raftify_read(void *node, uint64_t token, int64_t timeout, _Out_ void **error)',
     'int32_t raftify_snapshot(void *node, uint64_t token, int64_t timeout, _Out_ void **error)',
     'int32_t raftify_client_new_with(void *runtime, void *queue, void *config, const char *addrs, size_t, _Out_ void **out, _Out_ void **error)',
+    'uint64_t raftify_client_number(void *client)',
+    'int32_t raftify_client_withdraw(void *client, uint64_t token, void *error)',
     'int32_t raftify_client_free(void *client)',
     'int32_t raftify_client_propose(void *client, uint64_t token, void *data, size_t, int64_t timeout, _Out_ void **error)',
     'int32_t raftify_client_query(void *client, uint64_t token, void *data, size_t, uint64_t not_before, void *seen, int64_t timeout,' +
@@ -127,41 +132,43 @@ export class Node {
   closed;
 
   /** Use Node.start. @param {StateMachine} machine @param {{ [name: string]: any }} started */
-  constructor(machine, { runtime, queue, node, notify }) {
+  constructor(machine, { runtime, inbox, node, notify }) {
     this.#machine = machine;
     this.#node = node;
-    this.closed = this.#run(queue, notify).then((event) => this.#end(event, queue, runtime));
+    this.closed = this.#run(inbox, notify).then((event) => this.#end(event, runtime));
   }
 
   /**
    * Starts a node. Resolves once it has restored its snapshot, if any, and is listening.
    *
    * @param {object} options
-   * @param {number} options.id
+   * @param {number | bigint} options.id
    * @param {string} options.addr  the host:port that other members connect to
-   * @param {{ id: number, addr: string }[]} [options.peers]  the initial members, including this node
+   * @param {{ id: number | bigint, addr: string }[]} [options.peers]  the initial members, including this node
    * @param {Record<string, string | number | boolean>} [options.settings]  such as log_dir; see raftify_config_set
    * @param {StateMachine} options.machine
    * @param {(event: object) => void} [options.notify]  callback for notices (such as leader changes) and log records
    */
   static async start({ id, addr, peers, settings = {}, machine, notify = () => {} }) {
-    const [runtime, queue, node] = [[null], [null], [null]];
+    const [runtime, node] = [[null], [null]];
     const members = (peers ?? []).map((peer) => ({ ...peer, addr_len: Buffer.byteLength(peer.addr) }));
     const config = c.raftify_config_new();
+    let inbox;
     try {
       for (const setting of Object.entries(settings)) call(c.raftify_config_set, config, ...setting.flatMap(text));
       call(c.raftify_runtime_new, runtime);
-      call(c.raftify_queue_new, 0, null, null, null, queue);
-      const cluster = [members, members.length, peers ? 1 : 0];
-      await callInPool(c.raftify_node_start, runtime[0], queue[0], config, id, ...text(addr), ...cluster, null, node);
+      const cluster = [id, ...text(addr), members, members.length, peers ? 1 : 0];
+      inbox = await queue.subscribeAfter(async () => {
+        await callInPool(c.raftify_node_start, runtime[0], queue.handle, config, ...cluster, null, node);
+        return c.raftify_node_number(node[0]);
+      });
     } catch (error) {
-      c.raftify_queue_free(queue[0]);
       await inPool(c.raftify_runtime_free, runtime[0]);
       throw error;
     } finally {
       c.raftify_config_free(config);
     }
-    const started = new Node(machine, { runtime: runtime[0], queue: queue[0], node: node[0], notify });
+    const started = new Node(machine, { runtime: runtime[0], inbox, node: node[0], notify });
     // A COMPLETION with token 0 signals that the node is ready.
     await new Promise((resolve, reject) => started.#pending.set(0, { resolve, reject }));
     return started;
@@ -190,14 +197,14 @@ export class Node {
   /** Takes a snapshot, unless nothing has changed since the last one. @param {{ timeout?: number }} [options] */
   async snapshot({ timeout = DEFAULT } = {}) {
     const { data } = await this.#request(c.raftify_snapshot, timeout);
-    return JSON.parse(String(data));
+    return parseExact(String(data));
   }
 
   /** Returns the node's role, term, indexes and peers. See raftify_node_status. */
   status() {
     const status = [null];
     call(c.raftify_node_status, this.#open(), status, null);
-    return JSON.parse(String(status[0]));
+    return parseExact(String(status[0]));
   }
 
   /** Shuts down gracefully, and rejects pending requests that do not complete first. Returns the `closed` promise. */
@@ -222,22 +229,17 @@ export class Node {
     });
   }
 
-  /** Dispatches events until the node stops. @param {unknown} queue @param {(event: object) => void} notify */
-  async #run(queue, notify) {
-    const events = Buffer.alloc(CAPACITY * EVENT);
+  /** Dispatches events until the node stops. @param {Inbox} inbox @param {(event: object) => void} notify */
+  async #run(inbox, notify) {
     for (;;) {
-      // Use a timeout, because process.exit() waits for worker threads.
-      await inPool(c.raftify_queue_wait, queue, 500);
-      const end = c.raftify_queue_drain(queue, events, CAPACITY) * EVENT;
-      for (let at = 0; at < end; at += EVENT) {
-        const event = eventAt(events, at);
+      for (const event of await inbox.take()) {
         if (event.kind === COMPLETION) this.#complete(event);
         else if (event.kind === APPLY) this.#apply(event);
         else if (event.kind === SNAPSHOT) this.#save(event);
         else if (event.kind === RESTORE) await this.#restore(event);
         else if (event.kind === CLOSED) return event;
         // Defer the callback, so that its exceptions do not propagate into this loop.
-        else if (event.kind === NOTICE || event.kind === LOG) process.nextTick(notify, JSON.parse(String(event.data)));
+        else if (event.kind === NOTICE || event.kind === LOG) process.nextTick(notify, parseExact(String(event.data)));
       }
     }
   }
@@ -321,13 +323,12 @@ export class Node {
     c.raftify_machine_failed(this.#node, request, index, ...text(cause), null);
   }
 
-  /** @param {Event} closed @param {unknown} queue @param {unknown} runtime */
-  async #end({ status, data }, queue, runtime) {
+  /** @param {Event} closed @param {unknown} runtime */
+  async #end({ status, data }, runtime) {
     const node = this.#node;
     this.#node = null; // prevent further calls with the handle before freeing it
     await this.#writing.catch(() => {});
     await inPool(c.raftify_node_free, node);
-    c.raftify_queue_free(queue);
     await inPool(c.raftify_runtime_free, runtime);
     const error = status === 0 ? null : new RaftifyError(String(data), this.#fault);
     // All requests have completed by now. Only Node.start may still be waiting.
@@ -338,34 +339,40 @@ export class Node {
 
 /** A client that connects to a cluster without joining it. It finds the leader and follows leader changes. */
 export class Client {
+  /**
+   * @type {Promise<unknown>} The latest call that frees a client. It can wait for the cluster to close a session, so
+   *   these calls take turns on one thread of the pool.
+   */
+  static #freeing = Promise.resolve();
+
   /** @type {unknown} The native handle, or null once the client is closed. */
   #client;
   /** @type {Map<number, { resolve: (event: Event) => void, reject: (error: unknown) => void }>} by token */
   #pending = new Map();
   #lastToken = 0;
   #ended;
+  /** @type {Promise<void> | undefined} */
+  #closing;
 
   /**
    * @param {string} addrs  the host:port of one or more members, comma-separated
    * @param {Record<string, string | number | boolean>} [settings]  see raftify_client_new_with
    */
   constructor(addrs, settings = {}) {
-    const [runtime, queue, client] = [[null], [null], [null]];
+    const client = [null];
+    const runtime = ClientRuntime.acquire();
     const config = c.raftify_config_new();
     try {
       for (const setting of Object.entries(settings)) call(c.raftify_config_set, config, ...setting.flatMap(text));
-      call(c.raftify_runtime_new, runtime);
-      call(c.raftify_queue_new, 0, null, null, null, queue);
-      call(c.raftify_client_new_with, runtime[0], queue[0], config, ...text(addrs), client);
+      call(c.raftify_client_new_with, runtime, queue.handle, config, ...text(addrs), client);
     } catch (error) {
-      c.raftify_queue_free(queue[0]);
-      c.raftify_runtime_free(runtime[0]);
+      ClientRuntime.release();
       throw error;
     } finally {
       c.raftify_config_free(config);
     }
     this.#client = client[0];
-    this.#ended = this.#run(queue[0], runtime[0]);
+    this.#ended = this.#run(queue.subscribe(c.raftify_client_number(this.#client)));
   }
 
   /**
@@ -385,11 +392,20 @@ export class Client {
   }
 
   /** Closes the client and rejects its pending requests. */
-  async close() {
+  close() {
+    return (this.#closing ??= this.#close());
+  }
+
+  async #close() {
     const client = this.#client;
     this.#client = null;
-    await inPool(c.raftify_client_free, client);
+    for (const token of this.#pending.keys()) c.raftify_client_withdraw(client, token, null);
+
+    const free = () => inPool(c.raftify_client_free, client);
+    Client.#freeing = Client.#freeing.then(free, free);
+    await Client.#freeing;
     await this.#ended;
+    await ClientRuntime.release();
   }
 
   /** @param {Function} submit @param {unknown[]} args @returns {Promise<Event>} */
@@ -402,34 +418,178 @@ export class Client {
     });
   }
 
-  /** @param {unknown} queue @param {unknown} runtime */
-  async #run(queue, runtime) {
-    const events = Buffer.alloc(CAPACITY * EVENT);
-    for (let last = 0; last !== CLOSED; ) {
-      await inPool(c.raftify_queue_wait, queue, 500);
-      const end = c.raftify_queue_drain(queue, events, CAPACITY) * EVENT;
-      for (let at = 0; at < end; at += EVENT) {
-        const event = eventAt(events, at);
+  /** Completes requests until the client is closed. @param {Inbox} inbox */
+  async #run(inbox) {
+    for (;;) {
+      for (const event of await inbox.take()) {
+        if (event.kind === CLOSED) return;
         const request = this.#pending.get(event.token);
         this.#pending.delete(event.token);
         if (event.status === 0) request?.resolve(event);
         else request?.reject(new RaftifyError(String(event.data)));
-        last = event.kind;
       }
     }
-    c.raftify_queue_free(queue);
-    await inPool(c.raftify_runtime_free, runtime);
   }
 }
 
-/** @typedef {{ kind: number, token: number, index: number, status: number, count: number, data: Buffer }} Event */
+/** The network thread that the open clients share. Each node has its own. */
+class ClientRuntime {
+  static #handle = [null];
+  static #users = 0;
+
+  static acquire() {
+    if (this.#users === 0) call(c.raftify_runtime_new, this.#handle);
+    this.#users++;
+    return this.#handle[0];
+  }
+
+  static async release() {
+    this.#users--;
+    if (this.#users === 0) await inPool(c.raftify_runtime_free, this.#handle[0]);
+  }
+}
+
+/**
+ * The helper thread's program: for each message, it waits for an event, and replies. The wait has a timeout, because
+ * process.exit() waits for this thread.
+ *
+ * Waiting on libuv's pool would delay the file and DNS calls of the whole process, which has only four such threads.
+ * koffi.node.poll needs no thread, but crashes the process if a worker that uses it is terminated.
+ */
+const WAITER = `
+  const { parentPort, workerData } = require('node:worker_threads');
+  const { url, library, queue, started } = workerData;
+  try {
+    const koffi = require('node:module').createRequire(url)('koffi');
+    const wait = koffi.load(library).func('int32_t raftify_queue_wait(void *queue, int64_t timeout)');
+    parentPort.on('message', () => parentPort.postMessage(wait(queue, 500)));
+  } finally {
+    Atomics.store(started, 0, 1);
+    Atomics.notify(started, 0);
+  }
+`;
+
+/** The event queue of this thread. It keeps the thread alive only while a node or client is open. */
+class SharedQueue {
+  /** @type {unknown} */
+  handle;
+  #waiter;
+  #isWaiting = false;
+  #buffer = Buffer.alloc(CAPACITY * EVENT);
+  /** @type {Map<number, Inbox>} by source */
+  #inboxes = new Map();
+  /** @type {Set<Event[]>} For each node that is starting, the events whose source is not known yet. */
+  #earlyEvents = new Set();
+
+  constructor() {
+    const handle = [null];
+    call(c.raftify_queue_new, 0, null, null, null, handle);
+    this.handle = handle[0];
+
+    // The helper inherits neither the application's preloaded modules nor its standard streams.
+    const isolation = { execArgv: [], env: {}, stdout: true, stderr: true };
+    const started = new Int32Array(new SharedArrayBuffer(4));
+    const workerData = { url: import.meta.url, library: LIBRARY, queue: this.handle, started };
+    this.#waiter = new Worker(WAITER, { eval: true, workerData, ...isolation });
+    // A port delivers many messages in a row. The immediate lets timers and I/O run between two drains.
+    this.#waiter.on('message', () => setImmediate(() => this.#drain()));
+    this.#waiter.unref();
+
+    // koffi aborts the process if a thread is stopped while loading it, so the application must not exit before then.
+    Atomics.wait(started, 0, 0, WAITER_START_TIMEOUT);
+  }
+
+  /** Returns an inbox for the events of a node or client, up to its CLOSED. @param {number} source */
+  subscribe(source) {
+    const inbox = new Inbox();
+    this.#inboxes.set(source, inbox);
+    this.#wait();
+    return inbox;
+  }
+
+  /** Like `subscribe`, for a source whose events can precede its number. @param {() => Promise<number>} start */
+  async subscribeAfter(start) {
+    /** @type {Event[]} */
+    const early = [];
+    this.#earlyEvents.add(early);
+    try {
+      const source = await start();
+      const inbox = this.subscribe(source);
+      for (const event of early) if (event.source === source) this.#deliver(event);
+      return inbox;
+    } finally {
+      this.#earlyEvents.delete(early);
+    }
+  }
+
+  #wait() {
+    if (this.#isWaiting) return;
+    this.#isWaiting = true;
+    this.#waiter.ref();
+    this.#waiter.postMessage(null);
+  }
+
+  #drain() {
+    this.#isWaiting = false;
+    const count = c.raftify_queue_drain(this.handle, this.#buffer, CAPACITY);
+    for (let i = 0; i < count; i++) this.#deliver(eventAt(this.#buffer, i * EVENT));
+
+    if (this.#inboxes.size > 0) this.#wait();
+    else this.#waiter.unref();
+  }
+
+  /** @param {Event} event */
+  #deliver(event) {
+    const inbox = this.#inboxes.get(event.source);
+    if (inbox === undefined) {
+      for (const early of this.#earlyEvents) early.push(event);
+      return;
+    }
+    inbox.push(event);
+    if (event.kind === CLOSED) this.#inboxes.delete(event.source);
+  }
+}
+
+const queue = new SharedQueue();
+
+/** The events that one node or client has yet to handle. A node that awaits a restore therefore delays no other. */
+class Inbox {
+  /** @type {Event[]} */
+  #events = [];
+  /** @type {(value?: unknown) => void} */
+  #wake = () => {};
+
+  /** @param {Event} event */
+  push(event) {
+    if (this.#events.push(event) === 1) this.#wake();
+  }
+
+  /** Waits for an event, and then removes and returns all of them. */
+  async take() {
+    if (this.#events.length === 0) await new Promise((resolve) => (this.#wake = resolve));
+    return this.#events.splice(0);
+  }
+}
+
+/**
+ * @typedef {{ kind: number, source: number, token: number, index: number, status: number, count: number, data: Buffer }} Event
+ */
 
 /** Decodes a raftify_event and copies its data. @param {Buffer} bytes @param {number} at @returns {Event} */
 function eventAt(bytes, at) {
   const data = Buffer.allocUnsafe(u64(bytes, at + 32));
   if (data.length > 0) memcpy(data, bytes.readBigUInt64LE(at + 24), data.length);
   const [kind, status, count] = [bytes.readInt32LE(at + 48), bytes.readInt32LE(at + 52), bytes.readUInt32LE(at + 56)];
-  return { kind, token: u64(bytes, at), index: u64(bytes, at + 8), status, count, data };
+  return { kind, source: u64(bytes, at + 40), token: u64(bytes, at), index: u64(bytes, at + 8), status, count, data };
+}
+
+/** Like JSON.parse, but an integer that a number could round becomes a string. @param {string} json */
+function parseExact(json) {
+  const quoted = json.replace(/"(?:[^"\\]|\\.)*"|-?\d[\d.eE+-]*/g, (token) => {
+    const isLarge = /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
+    return isLarge ? `"${token}"` : token;
+  });
+  return JSON.parse(quoted);
 }
 
 /** @param {Buffer} bytes @param {number} at */

@@ -5,21 +5,19 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import signal
 import socket
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from raftify_ffi._ffi.library import library_path
-from support.infrastructure.installed_library import install
+from support.harness import free_addrs, remote
+from support.infrastructure.example_builds import built, c_shared, c_static, cpp, go, java, node
 from support.locations import PROGRAMS, ROOT
-from support.plugins.skips import need
 from support.polling import TIMEOUT
 from support.restarts.inventory import key_value_store
 from support.restarts.recipe import running
@@ -29,69 +27,6 @@ from support.running.processes import Process, free_ports, run_command
 
 pytestmark = pytest.mark.deep
 
-EXAMPLES = ROOT / "examples"
-# The programs are built wherever the library is: also in a directory with a blank in its name.
-PREFIX = "installed here"
-
-
-def build(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None) -> None:
-    done = run_command(command, directory, {**os.environ, **(environment or {})}, timeout=1800)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
-def version(*command: str) -> tuple[int, ...]:
-    """Returns the first version number in the output of a tool."""
-    return tuple(map(int, re.findall(r"\d+(?:\.\d+)*", run_command(command, ROOT).stdout)[0].split(".")))
-
-
-def c_static(out: Path) -> Program:
-    build(["make", f"OUT={out}", "kv-static"], EXAMPLES / "c", install(out / PREFIX, static=True))
-    return Program([str(out / "kv-static")])
-
-
-def c_shared(out: Path) -> Program:
-    build(["make", f"OUT={out}"], EXAMPLES / "c", install(out / PREFIX))
-    return Program([str(out / "kv")])
-
-
-def cpp(out: Path) -> Program:
-    need("c++")
-    build(["make", f"OUT={out}"], EXAMPLES / "cpp", install(out / PREFIX))
-    return Program([str(out / "kv")])
-
-
-def go(out: Path) -> Program:
-    need("go")
-    if version("go", "version") < (1, 21):
-        pytest.skip("Go is older than 1.21")
-    # The compiled packages of Go's own library stay in the checkout, in the cache that the benches
-    # use for other libraries.
-    cache = {"GOCACHE": str(ROOT / "benches" / "out" / "peers" / "go" / "compiled")}
-    build(["make", f"OUT={out}"], EXAMPLES / "go", {**install(out / PREFIX), **cache})
-    return Program([str(out / "kv")])
-
-
-def java(out: Path) -> Program:
-    """Uses the first JDK of version 22 or newer: in JAVA_HOME, on the PATH, or where Linux systems
-    put them."""
-    homes = [Path(os.environ.get("JAVA_HOME", "/nowhere")) / "bin", *Path("/usr/lib/jvm").glob("*/bin")]
-    if on_path := shutil.which("javac"):
-        homes.insert(1, Path(on_path).parent)
-    for tools in map(str, homes):
-        if Path(tools, "javac").exists() and version(f"{tools}/javac", "-version") >= (22,):
-            build([f"{tools}/javac", "-Xlint:all", "-Werror", "-d", str(out), "Kv.java"], EXAMPLES / "java")
-            command = [f"{tools}/java", "--enable-native-access=ALL-UNNAMED", "-Xmx128m", "-cp", str(out), "Kv"]
-            return Program(command, {"RAFTIFY_LIBRARY": str(library_path())})
-    pytest.skip("there is no JDK of version 22 or newer")
-
-
-def node(out: Path) -> Program:
-    need("node", "npm")
-    program = out / "node"
-    shutil.copytree(EXAMPLES / "node", program, ignore=shutil.ignore_patterns("node_modules"))
-    build(["npm", "ci", "--no-audit", "--no-fund"], program, {"npm_config_cache": str(out / "npm")})
-    return Program(["node", str(program / "kv.js")], {"RAFTIFY_LIBRARY": str(library_path())})
-
 
 def in_one_process(make: Callable[[Path], Program]) -> Any:
     """Runs all tests of a program in one process, so that it is built once. The static library is
@@ -99,17 +34,6 @@ def in_one_process(make: Callable[[Path], Program]) -> Any:
     """
     group = "cargo" if make is c_static else make.__name__
     return pytest.param(make, marks=pytest.mark.xdist_group(group), id=make.__name__)
-
-
-_built: dict[str, Program] = {}
-
-
-def built(make: Callable[[Path], Program], directories: pytest.TempPathFactory) -> Program:
-    """Builds a program once for all tests of this process."""
-    name = make.__name__
-    if name not in _built:
-        _built[name] = make(directories.mktemp(name))
-    return _built[name]
 
 
 @pytest.fixture(scope="module", params=map(in_one_process, [c_static, c_shared, cpp, go, java, node]))
@@ -128,9 +52,9 @@ def test_data_survives_kill_9_of_the_leader_and_the_killed_node_catches_up(clust
     for i in range(30):
         cluster.ask_until(1 + i % 3, f"put key{i} {i}", is_ok)
     assert is_ok(cluster.ask(2, "del key7"))
-    for node in (1, 2, 3):
-        assert cluster.ask(node, "get key29") == "value 29"
-        assert cluster.ask(node, "get key7") == "none"
+    for node_id in (1, 2, 3):
+        assert cluster.ask(node_id, "get key29") == "value 29"
+        assert cluster.ask(node_id, "get key7") == "none"
 
     leader = cluster.leader().id
     cluster[leader].kill()
@@ -185,6 +109,15 @@ def test_a_command_that_makes_no_sense_fails_alone_and_a_snapshot_brings_the_sta
         assert cluster.ask_until(leader, f"get {key}", is_answer) == answer
 
 
+def test_a_64_bit_node_id_is_exact_in_the_status(cluster: Cluster) -> None:
+    node_id = 2**62 + 1
+    with remote.connect(cluster.addrs.values(), None) as client:
+        client.members.add(node_id, free_addrs(1)[0], learner=True, timeout=TIMEOUT)
+
+    status = cluster.ask_until(1, "status", lambda answer: bool(json.loads(answer)["learners"]))
+    assert [int(learner) for learner in json.loads(status)["learners"]] == [node_id]
+
+
 def peak_memory(process: Process) -> int:
     """Returns the peak memory in bytes."""
     lines = Path(f"/proc/{process.pid}/status").read_text().splitlines()
@@ -224,10 +157,10 @@ def test_wrong_requests_are_answered_and_a_signal_closes_a_node_in_order(cluster
             said = [answers.readline().split()[0:2] for _ in range(5)]
     assert [words[0] for words in said] == ["ok", "value", "ok", "value", "none"]
     assert (said[1], said[3]) == (["value", "2"], ["value", "3"])
-    for node in (1, 2, 3):
-        cluster[node].process.interrupt(signal.SIGTERM)
-    for node in (1, 2, 3):
-        assert cluster[node].process.wait(TIMEOUT) == 0
+    for node_id in (1, 2, 3):
+        cluster[node_id].process.interrupt(signal.SIGTERM)
+    for node_id in (1, 2, 3):
+        assert cluster[node_id].process.wait(TIMEOUT) == 0
 
 
 def test_without_a_majority_a_request_ends_with_what_became_of_it(cluster: Cluster) -> None:
