@@ -17,7 +17,7 @@ install -m 644 "$top/include/raftify.h" "$top/include/raftify.hpp" "$place/inclu
 # The manual and examples keep their relative layout from the source tree, so that their links work. Files that were
 # built or written next to them are left in place. Earlier releases installed the pages in other folders.
 rm -rf "$manual"/*.md "$manual/raftify.proto" "$manual/docs"
-kinds='md|proto|png|svg|c|cpp|go|mod|java|js|json|npmrc|py|sh|html|toml'
+kinds='md|proto|png|svg|c|cpp|go|mod|sum|java|js|json|npmrc|py|sh|html|toml'
 (cd "$top" && find README.md CHANGELOG.md LICENSE-* docs examples -name node_modules -prune -o -type f -print) |
     grep -E "^LICENSE-|/Makefile$|\.($kinds)$" | while read -r file; do
     mkdir -p "$manual/$(dirname "$file")"

@@ -21,7 +21,7 @@ deep-oldest: ## deep: the gate's Python tests on the oldest Python, with the low
 
 # The deep tests in these paths belong to other parts. `deep-slow` runs all the rest.
 KIT_SIMULATOR := tests/cluster/kit/test_kit_simulator.py
-LANGUAGES := tests/system/examples/test_examples.py
+LANGUAGES := $(addprefix tests/system/examples/,test_examples.py test_go_client.py test_node_client.py)
 PACKAGING := tests/system/release
 UPGRADES := $(wildcard tests/system/compat/test_older_release*.py) tests/system/compat/test_raftify_py_clients.py
 

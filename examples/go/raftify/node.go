@@ -1,10 +1,12 @@
-// Package raftify embeds a Raft node in a Go program. It is a thin cgo wrapper around raftify.h that you can copy and adapt.
+// Package raftify calls a Raft cluster from a Go program (Client), or embeds one of its nodes (Node). It is a thin cgo wrapper
+// around raftify.h that you can copy and adapt.
 //
-// The build finds the library with pkg-config. Set PKG_CONFIG_PATH if it is installed under a non-standard prefix.
+// The build finds the library with pkg-config. Set PKG_CONFIG_PATH if it is installed under a non-standard prefix. With the build
+// tag nopkgconfig, it uses only CGO_CFLAGS and CGO_LDFLAGS, whose values "raftify_cli build-flags" prints.
 package raftify
 
 /*
-#cgo pkg-config: raftify
+#cgo !nopkgconfig pkg-config: raftify
 #include <stdlib.h>
 #include <raftify.h>
 */
@@ -12,10 +14,8 @@ import "C"
 
 import (
 	"context"
-	"fmt"
 	"runtime/cgo"
 	"sync"
-	"time"
 	"unsafe"
 )
 
@@ -51,9 +51,8 @@ type Node struct {
 // Start opens the data directory, and returns once the node has restored its snapshot and is listening. It does not wait for other
 // members. Cancelling ctx during startup closes the node; after Start returns, it has no effect.
 func Start(ctx context.Context, config Config, machine StateMachine) (*Node, error) {
-	if abi := C.raftify_abi_version(); abi != C.RAFTIFY_ABI_VERSION {
-		return nil, fmt.Errorf("the raftify library has ABI %d, this program was built for %d: build it with that library's header",
-			abi, C.RAFTIFY_ABI_VERSION)
+	if err := checkABI(); err != nil {
+		return nil, err
 	}
 	n := &Node{machine: machine, log: config.Log, ready: make(chan struct{}), done: make(chan struct{})}
 	if err := n.open(config); err != nil {
@@ -76,11 +75,8 @@ func (n *Node) open(config Config) error {
 	var failure *C.raftify_error
 	settings := C.raftify_config_new()
 	defer C.raftify_config_free(settings)
-	for name, value := range config.Settings {
-		status := C.raftify_config_set(settings, chars(name), C.size_t(len(name)), chars(value), C.size_t(len(value)), &failure)
-		if err := check(status, failure); err != nil {
-			return err
-		}
+	if err := configure(settings, config.Settings); err != nil {
+		return err
 	}
 	var peers []C.raftify_peer
 	for id, addr := range config.Peers {
@@ -149,21 +145,12 @@ func (n *Node) Close() error {
 	return n.err
 }
 
-type answer struct {
-	data  []byte
-	index uint64
-	err   error
-}
-
 // request submits an asynchronous request and waits for its completion.
-func (n *Node) request(ctx context.Context, submit func(C.uint64_t, C.int64_t, **C.raftify_error) C.raftify_status) answer {
+func (n *Node) request(ctx context.Context, submit submitFunc) answer {
 	if err := ctx.Err(); err != nil {
 		return answer{err: err}
 	}
-	var timeout C.int64_t = C.RAFTIFY_TIMEOUT_DEFAULT
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = C.int64_t(max(0, time.Until(deadline).Milliseconds())) // negative values are special, e.g. RAFTIFY_TIMEOUT_NONE
-	}
+	timeout := timeoutOf(ctx)
 	answers := make(chan answer, 1) // buffered, in case the caller has stopped waiting
 	token := cgo.NewHandle(answers)
 	err := n.use(func(failure **C.raftify_error) C.raftify_status { return submit(C.uint64_t(token), timeout, failure) })
@@ -187,7 +174,7 @@ func (n *Node) use(call func(failure **C.raftify_error) C.raftify_status) error 
 	n.using.RLock()
 	defer n.using.RUnlock()
 	if n.node == nil {
-		return newError(`{"code":-24,"name":"Closed","message":"the node is closed","committed":false,"retryable":true}`)
+		return notSent(C.RAFTIFY_ERR_CLOSED, "the node is closed")
 	}
 	var failure *C.raftify_error
 	status := call(&failure)
@@ -211,20 +198,14 @@ func (n *Node) run() {
 	for ended := false; !ended; {
 		C.raftify_queue_wait(n.queue, -1)
 		for _, e := range events[:C.raftify_queue_drain(n.queue, &events[0], room)] {
-			data := C.GoBytes(unsafe.Pointer(e.data), C.int(e.len)) // copy: e.data is only valid until the next drain
-			var err error
-			if e.status != C.RAFTIFY_OK {
-				err, data = newError(string(data)), nil
-			}
+			data, err := payload(e)
 			switch e.kind {
 			case C.RAFTIFY_EVENT_COMPLETION:
 				if e.token == 0 {
 					close(n.ready)
 					continue
 				}
-				token := cgo.Handle(e.token)
-				token.Value().(chan answer) <- answer{data, uint64(e.index), err}
-				token.Delete()
+				complete(e.token, answer{data, uint64(e.index), err})
 			case C.RAFTIFY_EVENT_APPLY, C.RAFTIFY_EVENT_SNAPSHOT, C.RAFTIFY_EVENT_RESTORE:
 				requests <- request{e.kind, e.token, e.index, e.count, data}
 			case C.RAFTIFY_EVENT_NOTICE, C.RAFTIFY_EVENT_LOG:
@@ -250,7 +231,3 @@ func (n *Node) free() {
 	C.raftify_runtime_free(n.runtime)
 	n.node = nil
 }
-
-// These helpers pass Go memory directly, which is safe because the library copies its inputs before a call returns.
-func chars(text string) *C.char     { return (*C.char)(unsafe.Pointer(unsafe.StringData(text))) }
-func octets(data []byte) *C.uint8_t { return (*C.uint8_t)(unsafe.SliceData(data)) }
