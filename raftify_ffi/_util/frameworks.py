@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from functools import cache, wraps
 from typing import Any, Final
 
+from .extras import install_command
+
 #: The name of each framework, its oldest supported version, and the first version that is too new. The key is its module
 #: and our extra for it. pyproject.toml has the same versions.
 SUPPORTED: Final = {
@@ -35,7 +37,7 @@ def _installed_version(module: str) -> str:
 
 
 def _advice(module: str) -> str:
-    return f"`pip install 'raftify_ffi[{module}]'`"
+    return f"`{install_command(module)}`"
 
 
 def version_problem(module: str) -> str:

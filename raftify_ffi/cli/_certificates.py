@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from .._util.extras import install_command
 from . import _arguments, _options, _render
 from ._exit import CliError, InvalidUsage
 
@@ -313,13 +314,13 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
         import cryptography
     except ModuleNotFoundError as error:
         raise CliError(
-            "the package cryptography is missing; install it with: pip install 'raftify_ffi[tls]', or create the "
-            "certificates with OpenSSL"
+            f"the package cryptography is missing; install it with `{install_command('tls')}`, "
+            "or create the certificates with OpenSSL"
         ) from error
     if int(cryptography.__version__.partition(".")[0]) < _OLDEST_CRYPTOGRAPHY:
         raise CliError(
             f"this command requires cryptography {_OLDEST_CRYPTOGRAPHY} or later, but {cryptography.__version__} is "
-            "installed; upgrade it with: pip install 'raftify_ffi[tls]'"
+            f"installed; upgrade it with: {install_command('tls')}"
         )
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -11,6 +11,8 @@ import django
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
+from raftify_ffi import InvalidConfig
+from raftify_ffi._archive.catalog import open_destination
 from raftify_ffi._util.frameworks import SUPPORTED
 from raftify_ffi.cli._certificates import tls_init
 from raftify_ffi.cli._exit import CliError
@@ -44,7 +46,7 @@ def test_an_import_that_fails_names_the_framework(monkeypatch, framework):
         with pytest.raises(ImportError, match=f"requires {name} {oldest} or later.* but {name} {version} is installed"):
             import_again(adapter)
     monkeypatch.setitem(sys.modules, framework, None)
-    with pytest.raises(ModuleNotFoundError, match=rf"requires {name}; install it with .*\[{framework}]"):
+    with pytest.raises(ModuleNotFoundError, match=f"requires {name}; install it with `pip install '{framework}"):
         import_again(adapter)
 
 
@@ -63,6 +65,18 @@ def test_tls_init_names_an_old_cryptography(monkeypatch, tmp_path):
     monkeypatch.setattr(cryptography, "__version__", "38.0.4")
     with pytest.raises(CliError, match=r"requires cryptography 42 or later, but 38\.0\.4 is installed"):
         tls_init.callback(str(tmp_path), ("ann=localhost",), (), 1, None)
+
+
+def test_tls_init_advises_installing_cryptography(monkeypatch, tmp_path):
+    monkeypatch.setitem(sys.modules, "cryptography", None)
+    with pytest.raises(CliError, match="pip install 'cryptography>="):
+        tls_init.callback(str(tmp_path), ("ann=localhost",), (), 1, None)
+
+
+def test_an_archive_in_s3_advises_installing_obstore(monkeypatch):
+    monkeypatch.setitem(sys.modules, "obstore", None)
+    with pytest.raises(InvalidConfig, match="pip install 'obstore>="):
+        open_destination("s3://bucket/prefix")
 
 
 def test_the_supported_versions_are_those_of_the_extras():
