@@ -3,10 +3,11 @@
 # Usage: find_rustc.sh TARGET
 #
 # If the usual rustc lacks it and rustup cannot add it, this installs conda-forge's Rust in cargo's target directory.
+# CONDA_RUST chooses its version.
 set -eu
 
 target=$1
-conda_version=1.96
+conda_version=${CONDA_RUST:-1.96}
 conda_prefix=${CARGO_TARGET_DIR:-$(cd "$(dirname "$0")/.." && pwd)/target}/rust-$conda_version-$target
 
 has_target() {

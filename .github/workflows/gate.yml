@@ -27,7 +27,7 @@ jobs:
         with:
           persist-credentials: false
       # .ci/run installs the oldest and the newest Python with it.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: .ci/run

@@ -1,11 +1,14 @@
 """The workflows, the version numbers and the changelog agree with the rest of the repository."""
 
+import os
 import re
 import subprocess
+from fnmatch import fnmatch
 
 import pytest
 
 from support.locations import ROOT
+from support.plugins.skips import need
 
 WORKFLOWS = {file.name: file.read_text() for file in ROOT.glob(".github/workflows/*.yml")}
 MAKEFILES = "".join(file.read_text() for file in (ROOT / "Makefile", *ROOT.glob("tools/make/*.mk")))
@@ -15,15 +18,71 @@ def make_variable(name):
     return re.search(rf"^{name} := (.*)", MAKEFILES, re.MULTILINE)[1]
 
 
+def release_job(name):
+    return re.search(rf"^  {name}:\n(    .*\n)+", WORKFLOWS["release.yml"], re.MULTILINE)[0]
+
+
 @pytest.mark.parametrize("name", sorted(WORKFLOWS))
-def test_a_workflow_runs_only_our_own_targets(name):
-    allowed = {".ci/run", *(f"make {target}" for target in re.findall(r"^([a-z-]+):", MAKEFILES, re.MULTILINE))}
-    commands = {re.sub(r" [A-Z]+=\S+", "", command) for command in re.findall(r"\brun: (.*)", WORKFLOWS[name])}
-    assert commands and commands <= allowed
+def test_a_workflow_runs_targets_and_scripts_that_exist(name):
+    targets = re.findall(r"run: make ([a-z-]+)", WORKFLOWS[name])
+    scripts = re.findall(r" ((?:\.ci|packaging)/[\w.]+)", WORKFLOWS[name])
+    assert targets or scripts
+    assert [target for target in targets if f"\n{target}:" not in MAKEFILES] == []
+    assert [script for script in scripts if not os.access(ROOT / script, os.X_OK)] == []
 
 
 def test_the_gate_workflow_has_the_rust_whose_warnings_are_errors():
     assert f"image: rust:{make_variable('CLIPPY')}-" in WORKFLOWS["gate.yml"]
+
+
+def test_the_workflows_use_version_3_of_setup_micromamba():
+    assert set(re.findall(r"setup-micromamba@(\S+)", "".join(WORKFLOWS.values()))) == {"v3"}
+
+
+def test_only_releases_are_pinned_to_the_rust_that_the_gate_tests():
+    pinned = make_variable("RELEASE_RUST")
+    assert f"RUSTUP_TOOLCHAIN: {pinned}\n" in release_job("build")
+    assert f"image: rust:{pinned}-" in WORKFLOWS["gate.yml"]
+    assert list(ROOT.glob("rust-toolchain*")) == []
+
+
+def test_a_release_refuses_another_version_of_rust():
+    need("rustc")
+    check = ROOT / "packaging/check_rust.sh"
+    installed = subprocess.check_output([os.environ.get("RUSTC", "rustc"), "--version"], text=True).split()[1]
+    assert subprocess.run([check, installed]).returncode == 0
+
+    done = subprocess.run([check, "1.0.0"], capture_output=True, text=True)
+    assert done.returncode == 1
+    assert "RUSTUP_TOOLCHAIN=1.0.0" in done.stderr
+
+
+def test_every_wheel_starts_on_its_own_platform_before_any_is_published():
+    platforms = {
+        "x86_64-unknown-linux-gnu": ("manylinux*_x86_64", "ubuntu-24.04"),
+        "x86_64-unknown-linux-musl": ("musllinux*_x86_64", "ubuntu-24.04"),
+        "aarch64-unknown-linux-gnu": ("manylinux*_aarch64", "ubuntu-24.04-arm"),
+        "aarch64-unknown-linux-musl": ("musllinux*_aarch64", "ubuntu-24.04-arm"),
+        "aarch64-apple-darwin": ("macosx*_arm64", "macos-15"),
+    }
+    released = (ROOT / "packaging/targets.txt").read_text().split()
+    checked = re.findall(r'platform: "(.*)", runner: (\S+)', release_job("check-wheels"))
+    assert set(checked) == {platforms[target] for target in released}
+    assert "needs: [gate, check-wheels]" in release_job("publish")
+
+
+@pytest.mark.parametrize(
+    ("file", "job"),
+    [
+        ("raftify_ffi-1.2.0.tar.gz", "publish"),
+        ("raftify_ffi-1.2.0-py3-none-macosx_11_0_arm64.whl", "publish"),
+        ("raftify-1.2.0-aarch64-apple-darwin.tar.gz", "publish-c-archives"),
+    ],
+)
+def test_each_built_file_reaches_only_the_job_that_publishes_it(file, job):
+    uploads = re.findall(r"name: (.*)\n +path: dist/release/(.*)", release_job("build"))
+    (artifact,) = [name for name, pattern in uploads if fnmatch(file, pattern)]
+    assert f"name: {artifact}\n" in release_job(job)
 
 
 def test_the_directories_that_dependabot_watches_have_lock_files():

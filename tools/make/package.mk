@@ -5,7 +5,7 @@
 # The wheel is in dist/, and is unpacked beside this file.
 WHEEL := $(CARGO_TARGET_DIR)/wheel/.built
 SHARED_LIB ?= $(dir $(WHEEL))raftify_ffi/$(LIBRARY)
-PYTHON_SOURCES := pyproject.toml setup.py MANIFEST.in _raftify_pytest.py \
+PYTHON_SOURCES := pyproject.toml setup.py MANIFEST.in _raftify_pytest.py packaging/description.md $(wildcard LICENSE-*) \
 	$(shell find include raftify_ffi -type f -not -name '*.pyc' -not -name $(LIBRARY) -not -name _native.py)
 
 wheel: $(WHEEL) ## package: build the optimised wheel in dist/
@@ -88,9 +88,8 @@ install: $(WHEEL) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## package: instal
 
 # The platforms to build packages for, as Rust target names.
 APPLE_SILICON := aarch64-apple-darwin
-linux_targets = $(1)-unknown-linux-gnu $(1)-unknown-linux-musl
-DIST ?= $(call linux_targets,$(shell uname -m)) $(APPLE_SILICON)
-RELEASE_DIST ?= $(call linux_targets,x86_64) $(call linux_targets,aarch64) $(APPLE_SILICON)
+DIST ?= $(addprefix $(shell uname -m)-unknown-linux-,gnu musl) $(APPLE_SILICON)
+RELEASE_DIST ?= $(shell cat packaging/targets.txt)
 
 CROSS_TOOLS := $(ENVS)/default/.cross-tools
 $(CROSS_TOOLS): $(ENVS)/default/.packages packaging/requirements.txt
@@ -103,9 +102,13 @@ dist: $(OPTIMISED) $(CROSS_TOOLS) ## package: build wheels, and archives for oth
 sdist: $(TOOLS) ## package: build the source distribution in dist/release
 	@$(BIN)/uv build --sdist --out-dir dist/release --python $(VENV) --no-build-isolation --config-setting=--global-option=--quiet
 
+# Only releases are pinned. A rust-toolchain.toml would make rustup download this version for every build.
+RELEASE_RUST := 1.95.0
+
 # The other tests of these packages need an emulator and musl's loader.
-release: ## package: check TAG, then build and test the sdist and the wheels for every platform in dist/release; it uploads nothing
+release: ## package: check TAG and Rust's version, then build and test the sdist, the wheels and the C archives for every platform in dist/release; it uploads nothing
 	@packaging/check_tag.sh "$${TAG:-}"
+	@packaging/check_rust.sh $(RELEASE_RUST)
 	rm -rf dist/release
-	@$(MAKE) test-dist DIST="$(RELEASE_DIST)" PYTEST_ARGS="-k 'wheel or library'"
+	@CONDA_RUST=$(RELEASE_RUST) $(MAKE) test-dist DIST="$(RELEASE_DIST)" PYTEST_ARGS="-k 'wheel or library'"
 	@$(MAKE) sdist

@@ -1,4 +1,4 @@
-"""The package as a user installs it: the wheel on every Python of this machine, outside the source
+"""The package as a user installs it: the wheel on every supported Python, outside the source
 tree, and `pip install` from the sdist and from a git repository.
 
 The wheel is the one that `make wheel` left in `dist/`. Without it these tests are skipped, because
@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import subprocess
 import sys
 import tarfile
 import zipfile
@@ -23,12 +24,12 @@ import pytest
 import raftify_ffi
 from raftify_ffi._util.package_files import LIBRARY
 from support.infrastructure.installed_library import example
-from support.infrastructure.wheels import built_wheel, installed, new_environment, run, smoke
+from support.infrastructure.wheels import PATIENCE, built_wheel, installed, new_environment, run, smoke
 from support.locations import ROOT
 from support.plugins.skips import need, not_applicable
 from support.running.processes import free_ports, run_command
 
-OLDEST, NEWEST = 10, 14
+PYTHONS = ["3.10", "3.11", "3.12", "3.13", "3.14", "3.14t", "3.15"]
 #: Everything that a plain install brings along.
 NEEDED = {
     "cffi",
@@ -82,6 +83,11 @@ def test_the_wheel_registers_its_hook_with_pyinstaller(wheel: Path) -> None:
     assert Path(directory, "hook-raftify_ffi.py").is_file()
 
 
+def test_the_wheel_has_the_description_for_a_package_index(wheel: Path) -> None:
+    (distribution,) = distributions(path=[str(wheel)])
+    assert (ROOT / "packaging" / "description.md").read_text() in distribution.read_text("METADATA")
+
+
 def test_a_plain_install_has_what_the_command_line_needs(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         (described,) = [name for name in archive.namelist() if name.endswith(".dist-info/METADATA")]
@@ -90,7 +96,7 @@ def test_a_plain_install_has_what_the_command_line_needs(wheel: Path) -> None:
     assert [line.partition(">=")[0] for line in needed] == ["cffi", "msgspec", "click", "rich"]
     for_tests = [line for line in facts.get_all("Requires-Dist", []) if line.endswith('extra == "testing"')]
     assert [re.split("[>;]", line)[0] for line in for_tests] == ["pytest", "pytest-asyncio"]
-    assert facts["Requires-Python"] == f">=3.{OLDEST}"
+    assert facts["Requires-Python"] == f">={PYTHONS[0]}"
     assert facts["Version"] == version("raftify_ffi") == raftify_ffi.__version__
 
 
@@ -119,9 +125,10 @@ def test_nothing_of_upstreams_is_in_the_library(library: Path) -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("minor", range(OLDEST, NEWEST + 1), ids="3.{}".format)
-def test_the_wheel_serves_on_every_python_that_is_installed(wheel: Path, tmp_path: Path, minor: int) -> None:
-    found = run_command([str(ROOT / ".ci" / "python"), f"3.{minor}"], ROOT)
+@pytest.mark.hangs_after(1800)  # it may download that Python
+@pytest.mark.parametrize("name", PYTHONS)
+def test_the_wheel_serves_on_every_supported_python(wheel: Path, tmp_path: Path, name: str) -> None:
+    found = run_command([str(ROOT / ".ci" / "python"), "--install", name], ROOT, timeout=PATIENCE)
     if found.returncode:
         pytest.skip(found.stderr.strip())
     python = new_environment(found.stdout.strip(), tmp_path / "venv")
@@ -129,6 +136,21 @@ def test_the_wheel_serves_on_every_python_that_is_installed(wheel: Path, tmp_pat
     assert installed(python) <= NEEDED
     smoke(python, tmp_path)
     assert run([str(python.parent / "raftify_cli"), "version"], tmp_path).strip() == raftify_ffi.__version__
+
+
+@pytest.mark.deep
+@pytest.mark.hangs_after(1800)
+def test_the_release_check_accepts_only_a_wheel_whose_library_loads(wheel: Path, tmp_path: Path) -> None:
+    check = str(ROOT / "packaging" / "check_wheel.sh")
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    assert "served from" in run([check, wheel.name], wheel.parent, environment)
+
+    with zipfile.ZipFile(wheel) as intact, zipfile.ZipFile(tmp_path / wheel.name, "w") as broken:
+        for name in intact.namelist():
+            broken.writestr(name, b"" if name.endswith(LIBRARY.name) else intact.read(name))
+    done = subprocess.run([check, wheel.name], cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert done.returncode != 0
+    assert LIBRARY.name in done.stderr
 
 
 @pytest.mark.deep
