@@ -1,6 +1,7 @@
 """A blocking call releases the GIL only to wait."""
 
 import sys
+import sysconfig
 
 import pytest
 
@@ -63,6 +64,7 @@ with node, connect_blocking(f"raftify://{node.addr}?timeout=120") as client:
 """
 
 
+@pytest.mark.skipif(bool(sysconfig.get_config_var("Py_GIL_DISABLED")), reason="this Python has no GIL")
 def test_no_other_thread_runs_during_a_wake_up_a_request_or_a_drain(tmp_path):
     program = f"import sys; sys.setswitchinterval(1000){NODE}{COUNT_SWITCHES}"
     done = run_command([sys.executable, "-c", program], tmp_path)
