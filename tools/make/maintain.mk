@@ -1,6 +1,6 @@
 # Generated files, and reports on the code.
 
-.PHONY: lock audit header blocking reference lines coverage
+.PHONY: lock audit notices header blocking reference lines coverage
 
 UPGRADE ?= --upgrade
 COMPILE = $(BIN)/uv pip compile --system-certs --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
@@ -33,6 +33,10 @@ audit: $(VENV)/audit/.packages ## maintain: look up Cargo.lock and tests/require
 		echo "audit: $$file did not pass: it has a vulnerable package, or its advisory database was unreachable. See above" >&2; \
 	done; \
 	[ -z "$$failed" ]
+
+notices: ## maintain: regenerate LICENSE-THIRD-PARTY after a change to the library's crates (a test fails while it is stale)
+	@packaging/check_rust.sh $(RELEASE_RUST)
+	$(PYTHON) tools/generate_notices.py
 
 header: $(TOOLS) ## maintain: regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test $(RUST) --test header

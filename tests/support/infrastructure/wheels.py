@@ -11,6 +11,7 @@ from support.running.processes import run_command
 
 #: The seconds for a build or a download. This is a limit for one that hangs, not an expectation.
 PATIENCE = 1200.0
+NOTICES = ROOT / "LICENSE-THIRD-PARTY"
 
 
 def run(command: list[str], directory: Path, environment: dict[str, str] | None = None) -> str:
@@ -33,7 +34,13 @@ def new_environment(python: str, directory: Path) -> Path:
 
 
 def smoke(python: Path, directory: Path) -> None:
-    """Runs the smoke test of releases, which imports nothing from this source tree."""
+    """Runs the smoke test of releases, which imports nothing from this source tree.
+
+    Also checks that the licence notices were installed, however the package was built.
+    """
+    (notices,) = python.parent.parent.glob(f"lib/*/site-packages/raftify_ffi-*/licenses/{NOTICES.name}")
+    assert notices.read_bytes() == NOTICES.read_bytes()
+
     said = run([str(python), "-I", str(ROOT / "packaging" / "smoke_test.py")], directory)
     assert said.startswith(f"served from {python.parent.parent}"), said
 

@@ -22,7 +22,7 @@ import pytest
 
 from raftify_ffi._ffi.library import lib
 from support.infrastructure.installed_library import ROOT, TARGET, example
-from support.infrastructure.wheels import installed, new_environment, smoke
+from support.infrastructure.wheels import NOTICES, installed, new_environment, smoke
 from support.plugins.skips import need, not_applicable
 from support.running.example_clusters import Cluster, Program, is_answer, is_ok
 from support.running.processes import free_ports, run_command
@@ -105,6 +105,14 @@ def test_its_library_names_no_directory_of_the_machine_that_built_it(target: Tar
         held = library.read_bytes()
         named = [str(place) for place in (ROOT, TARGET, *homes) if os.fsencode(f"{place}/") in held]
         assert not named, library.name
+
+
+@each_target
+def test_its_wheel_and_its_archive_have_the_licence_notices(target: Target, prefix: Path) -> None:
+    assert (prefix / "share" / "doc" / "raftify" / NOTICES.name).read_bytes() == NOTICES.read_bytes()
+    with zipfile.ZipFile(target.wheel()) as wheel:
+        (name,) = [name for name in wheel.namelist() if name.endswith(NOTICES.name)]
+        assert wheel.read(name) == NOTICES.read_bytes()
 
 
 @each_target

@@ -24,7 +24,7 @@ import pytest
 import raftify_ffi
 from raftify_ffi._util.package_files import LIBRARY
 from support.infrastructure.installed_library import example
-from support.infrastructure.wheels import PATIENCE, built_wheel, installed, new_environment, run, smoke
+from support.infrastructure.wheels import NOTICES, PATIENCE, built_wheel, installed, new_environment, run, smoke
 from support.locations import ROOT
 from support.plugins.skips import need, not_applicable
 from support.running.processes import free_ports, run_command
@@ -86,6 +86,12 @@ def test_the_wheel_registers_its_hook_with_pyinstaller(wheel: Path) -> None:
 def test_the_wheel_has_the_description_for_a_package_index(wheel: Path) -> None:
     (distribution,) = distributions(path=[str(wheel)])
     assert (ROOT / "packaging" / "description.md").read_text() in distribution.read_text("METADATA")
+
+
+def test_the_wheel_has_our_licences_and_those_of_the_linked_code(wheel: Path) -> None:
+    (distribution,) = distributions(path=[str(wheel)])
+    assert set(distribution.metadata.get_all("License-File")) == {"LICENSE-APACHE", "LICENSE-MIT", NOTICES.name}
+    assert distribution.read_text(f"licenses/{NOTICES.name}") == NOTICES.read_text(encoding="utf-8")
 
 
 def test_a_plain_install_has_what_the_command_line_needs(wheel: Path) -> None:
@@ -209,6 +215,7 @@ def test_the_sdist_holds_all_that_a_build_needs_and_nothing_that_was_built(sdist
     assert {
         "Cargo.toml", "Cargo.lock", "LICENSE-MIT", "LICENSE-APACHE", "README.md", "include/raftify.h", "setup.py",
         "engine/Cargo.toml", "capi/Cargo.toml", "interop/Cargo.toml", "raftify_ffi/py.typed",
+        "LICENSE-THIRD-PARTY", "packaging/description.md",
     } <= names  # fmt: skip
     built = {
         name for name in names if name.endswith((".so", ".so.1", ".pyc", "_native.py")) or "target" in name.split("/")
