@@ -236,7 +236,13 @@ class BlockingRaft(BlockingClient, Generic[S]):
 
     def stale_read(self, fn: Callable[[S], T]) -> T:
         """Returns `fn(store)` without contacting the cluster. `fn` runs on the node's thread, so return a copy."""
-        return self._run_function("stale_read()", lambda: self._raft.stale_read(fn))
+
+        async def read(raft: Raft[S]) -> T:
+            if (machine := raft._caller.machine) is not None:
+                await machine.activation.wait_for_whole_state()
+            return raft.stale_read(fn)
+
+        return self._run_on_node("stale_read()", read)
 
     def reconfigure(self, config: Config) -> None:
         """Changes the settings of the running node, like `Raft.reconfigure`."""

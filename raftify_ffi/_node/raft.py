@@ -585,17 +585,22 @@ class Raft(Generic[S]):
         """Returns `fn(store)` for this node's current state, without contacting the cluster.
 
         The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
-        The same goes for the activation of a class version.
+
+        Once an activation has called your `upgrade` or `on_activation` method, this blocks until the activation ends.
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.
             NotLeader: The node is held back, because its state is invalid.
+            Closed: The node has stopped in the middle of an activation.
         """
         node = self._caller.node()
         if asyncio.get_running_loop() is not node.home:
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
         if node.was_held_back and node.has_invalid_state():
             raise NotLeader(f"{node.name} cannot serve requests: {node.status().error}", retryable=True)
+        machine = self._caller.machine
+        if machine is not None and not machine.activation.make_state_whole():
+            raise Closed(f"{node.name} has stopped in the middle of an activation; restart it")
         return run_reader(fn, self.store)
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:

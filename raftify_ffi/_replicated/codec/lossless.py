@@ -91,6 +91,16 @@ class LosslessEncoder:
         return self.accepts(decoded) and _encode(decoded) == data
 
 
+def is_lossless(info: seen.Type, value: Any) -> bool:
+    """Tests one scalar or empty container, and rejects any other value."""
+    is_flat = type(value) in _SCALARS.values() or isinstance(value, enum.Enum)
+    is_empty = type(value) in (list, tuple, dict, set, frozenset) and not value
+    try:
+        return (is_flat or is_empty) and _as_test(_check_of(info, 1))(value) and bool(_encode(value))
+    except _CODEC_ERRORS:
+        return False
+
+
 def _reject(value: Any) -> bool:
     return False
 

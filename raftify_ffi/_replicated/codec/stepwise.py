@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
-from typing import Any, Final
+from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import Any, Final, TypeVar
 
+from ..context import RUNNING
+
+T = TypeVar("T")
 Convert = Callable[[Any], Any]
 #: Yields between short steps, and returns a result.
 Steps = Generator[None, None, Any]
@@ -27,6 +30,18 @@ class Stepwise:
                 next(steps)
         except StopIteration as end:
             return end.value
+
+
+def with_pauses(items: Iterable[T]) -> Iterable[T]:
+    """Lets the event loop run between the items, if an activation's method is the caller."""
+    return items if RUNNING.pause is None else _pausing(items)
+
+
+def _pausing(items: Iterable[T]) -> Iterator[T]:
+    for item in items:
+        yield item
+        if (pause := RUNNING.pause) is not None:  # an iterator may outlive the method
+            pause()
 
 
 def converted(convert: Convert, value: Any) -> Steps:
@@ -52,8 +67,18 @@ def converted_items(convert: Convert, items: Iterable[Any]) -> Steps:
 
 def convert_entries(key: Convert, value: Convert, source: Any, target: Any) -> Steps:
     """Adds the converted entries of one mapping to another, and returns that."""
-    for name, item in source.items():
+    if isinstance(value, Stepwise):
+        for name, item in source.items():
+            new_name = key(name)
+            target[new_name] = yield from value.steps(item)
+            yield
+        return target
+
+    # A table encodes or decodes its values, which may be large.
+    per_step = ITEMS_PER_STEP if type(source) is type(target) is dict else 1
+    for count, (name, item) in enumerate(source.items(), 1):
         new_name = key(name)
-        target[new_name] = (yield from value.steps(item)) if isinstance(value, Stepwise) else value(item)
-        yield
+        target[new_name] = value(item)
+        if not count % per_step:
+            yield
     return target

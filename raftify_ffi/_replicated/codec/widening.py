@@ -222,7 +222,10 @@ def _record_conversion(old: Any, cls: Any, kept: dict[str, tuple[str, Convert]])
     def fields_of(record: Any) -> dict[str, Any]:
         if is_from_dict:
             return {name: record[source] for name, source in sources if source in record}
-        return {name: getattr(record, source) for name, source in sources}
+        fields = {}
+        for name, source in sources:  # before Python 3.12, a comprehension costs a call
+            fields[name] = getattr(record, source)
+        return fields
 
     def at_once(record: Any) -> Any:
         if type(record) is finished_class:

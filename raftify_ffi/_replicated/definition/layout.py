@@ -20,6 +20,7 @@ from ..._util.introspect import signature
 from ..codec.added_values import find_value
 from ..codec.annotations import Kind, OlderKinds, analyze_type, kind_at
 from ..codec.shapes import Shape
+from ..codec.stepwise import Steps
 from ..codec.validation import check_shape
 from ..codec.values import Codec
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
@@ -122,10 +123,10 @@ class Layout:
         """Returns whether objects hold a field in another form than snapshots."""
         return name in self.removed or name in self.tables or (name in self.added and self.added[name].converted)
 
-    def convert_tables(self, attributes: dict[str, Any]) -> None:
+    def convert_tables(self, attributes: dict[str, Any]) -> Steps:
         """Gives the tables that were taken from an object of another class the types of this one."""
         for name, table in self.tables.items():
-            attributes[name] = table.convert(attributes[name])
+            attributes[name] = yield from table.convert_in_steps(attributes[name])
 
     def defaults(self, format: int) -> dict[str, Any]:
         """Returns the default values of the fields that are newer than this library format."""
@@ -250,13 +251,18 @@ class Part:
             contents.append({key: part._contents(value) for key, value in parts.items()})
         return contents
 
-    def renewed(self, value: Any, moment: Moment) -> Any:
+    def renewed(self, value: Any, moment: Moment) -> Steps:
         """Converts a part, or a dict of parts, to this class from another class with the same fields."""
-        if self.key is not None:
-            return {key: self._renewed(one, moment) for key, one in value.items()}
-        return self._renewed(value, moment)
+        if self.key is None:
+            return (yield from self._renewed(value, moment))
 
-    def _renewed(self, one: Any, moment: Moment) -> Any:
+        parts = {}
+        for key, one in value.items():
+            parts[key] = yield from self._renewed(one, moment)
+            yield
+        return parts
+
+    def _renewed(self, one: Any, moment: Moment) -> Steps:
         if type(one) is self.cls:
             return one
         new = self.blank(moment)
@@ -265,8 +271,8 @@ class Part:
             if name not in self.layout.removed:
                 new.__dict__[name] = one.__dict__[name]
         for name, part in self.layout.parts.items():
-            new.__dict__[name] = part.renewed(one.__dict__[name], moment)
-        self.layout.convert_tables(new.__dict__)
+            new.__dict__[name] = yield from part.renewed(one.__dict__[name], moment)
+        yield from self.layout.convert_tables(new.__dict__)
         return new
 
 

@@ -8,12 +8,14 @@ state's head records its actual version, which is still the old one if the upgra
 from __future__ import annotations
 
 import asyncio
+import copy
 import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
 from ..._apply.faults import LocalFault, is_node_fault
+from ..._ffi.logs import raft_log
 from ..._util.allocator import reserve
 from ..._util.collector import untracked_chunks
 from ..codec.stepwise import Steps
@@ -23,16 +25,17 @@ from ..definition.hashes import undecorated_by_hash
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import Replicated
 from ..definition.upgrades import has_upgrade
-from ..formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
+from ..formats import CARRY_OVER_FORMAT, METHOD_THREAD_FORMAT, TOUCHED_FIELDS_FORMAT
 from ..size.estimate import StateSize
 from ..snapshot.read_back import ReadBack
 from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
 from .code_checks import CodeChecks
+from .method_thread import NeedsLoopThread, allows_method_thread
 from .next_state import NextState, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
-from .slices import Slices
+from .slices import SlicedWork, Slices
 from .state_check import check_fields
 from .undo_log import UndoLog
 
@@ -70,6 +73,24 @@ class Activation:
         self.activated_hash: Callable[[int], Awaitable[str]] | None = None
         #: Whether the state may be partly changed or undone, so that no background task may read it.
         self.is_running = False
+        #: True from the first call of the application's method until the state is activated or undone.
+        self._may_be_partial = False
+        self._work: SlicedWork | None = None
+
+    def make_state_whole(self) -> bool:
+        """Finishes an activation that may have changed the visible state, which blocks the event
+        loop. Returns False if the node has stopped in the middle of it.
+        """
+        if self._may_be_partial and self._work is not None:
+            if self._work.is_in_slice:
+                return True  # the activation's own code is the caller
+            self._work.finish()
+        return not self._may_be_partial
+
+    async def wait_for_whole_state(self) -> None:
+        """Like `make_state_whole`, for a caller that can await."""
+        while self._may_be_partial and self._work is not None:
+            await self._work.returned.wait()
 
     def obstacle_to_next_version(self) -> str:
         """Returns why the next version must not be proposed, or `""`. May be called from any thread."""
@@ -132,27 +153,31 @@ class Activation:
         machine.code_checks.record_activation(new.version, index, has_failed=False)
 
     async def _upgrade_to(self, new: Interface) -> None:
+        if new.format >= METHOD_THREAD_FORMAT and allows_method_thread():
+            random = copy.deepcopy(self._moment._random)
+            try:
+                return await self._attempt(new, uses_thread=True)
+            except NeedsLoopThread as reason:
+                text = "activating version %d again on the event loop's thread: %s"
+                raft_log.warning(text, new.version, str(reason))
+                self._moment._random = random
+        await self._attempt(new, uses_thread=False)
+
+    async def _attempt(self, new: Interface, *, uses_thread: bool) -> None:
         machine = self._machine
         old = machine.interface
         recorded = machine.versions.row_defaults
         log = UndoLog(machine.state) if await self._is_undone_on_failure(new) else None
 
-        state = machine.object_for(new)
-        initial = None if state is machine.state else vars(state).copy()
         try:
-            with reserve():
-                await NextState(old, new, machine.state, machine.versions, self._moment, log).build(state)
+            replaced = await self._run(SlicedWork(self._switch_or_undo(new, log, uses_thread)))
         except Exception as error:
-            traceback.clear_frames(error.__traceback__)  # they hold the half-built state
-            if initial is not None:
-                replace_attributes(state, initial)
             if log is not None and not is_node_fault(error):
-                await self._undo(log)
+                await Slices().run(log.discard())
+                if old.format < TOUCHED_FIELDS_FORMAT:
+                    await self._reload()
             raise
 
-        use_row_defaults(new, state, machine.versions.row_defaults)
-        replaced = await Slices().run(_replaced_items(machine.state, state))
-        machine.enter(new, state)
         if new.has_hooks or enums_of(new) != enums_of(old) or machine.versions.row_defaults != recorded:
             machine.snapshot_is_due.set()
 
@@ -161,6 +186,49 @@ class Activation:
         if replaced:
             machine.size.reset(machine.size.estimate())  # its walks refer to the old containers
             await Slices().run(replaced.pop() for _ in range(len(replaced)))
+
+    async def _run(self, work: SlicedWork) -> Any:
+        self._work = work
+        try:
+            return await work.run()
+        finally:
+            self._work = None
+
+    def _before_method(self) -> None:
+        self._may_be_partial = True
+
+    async def _switch_or_undo(self, new: Interface, log: UndoLog | None, uses_thread: bool) -> Any:
+        """Leaves a whole state of either version. Returns the items that are left to be freed."""
+        machine = self._machine
+        state = machine.object_for(new)
+        initial = None if state is machine.state else vars(state).copy()
+        try:
+            with reserve():
+                await NextState(
+                    machine.interface,
+                    new,
+                    machine.state,
+                    machine.versions,
+                    self._moment,
+                    log,
+                    uses_thread=uses_thread,
+                    before_method=self._before_method,
+                ).build(state)
+        except Exception as error:
+            traceback.clear_frames(error.__traceback__)  # they hold the half-built state
+            if initial is not None:
+                replace_attributes(state, initial)
+            if not is_node_fault(error):
+                if log is not None:
+                    await self._undo(log)
+                self._may_be_partial = False
+            raise
+
+        use_row_defaults(new, state, machine.versions.row_defaults)
+        replaced = await Slices().run(_replaced_items(machine.state, state))
+        machine.enter(new, state)
+        self._may_be_partial = False
+        return replaced
 
     async def _is_undone_on_failure(self, new: Interface) -> bool:
         """Older formats undo an activation with a snapshot, so they need a valid state."""
@@ -185,24 +253,28 @@ class Activation:
 
     async def _undo(self, log: UndoLog) -> None:
         machine = self._machine
-        try:
+        with _failure_stops_node():
             await Slices().run(log.undo())
-            await Slices().run(log.discard())
             machine.size.accounts.recount(machine.state)
             machine.enter(machine.interface, machine.state)
-            if machine.interface.format < TOUCHED_FIELDS_FORMAT:
-                await self._reload()
-        except MemoryError:
-            raise
-        except Exception as error:
-            raise LocalFault(f"cannot restore the state from before the failed activation: {error!r}") from error
 
     async def _reload(self) -> None:
         """Has the side effects of an older release's undo, which separates shared objects, for example."""
         machine, moment = self._machine, self._moment
-        with suppress(TypeError):  # the next snapshot reports it; stopping would stop every node
+        # The next snapshot reports an invalid state. Stopping for it would stop every node.
+        with _failure_stops_node(), suppress(TypeError):
             chunks = await captured(self._read_back(), machine.state, moment.index, moment.now, machine.versions)
             await machine.reload(chunks)
+
+
+@contextmanager
+def _failure_stops_node() -> Iterator[None]:
+    try:
+        yield
+    except MemoryError:
+        raise
+    except Exception as error:
+        raise LocalFault(f"cannot restore the state from before the failed activation: {error!r}") from error
 
 
 def _replaced_items(old_state: Any, state: Any) -> Steps:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import inspect
 import threading
-import types
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import chain
 from typing import Any, Final
 
+from ..._util.collector import without_collections
+from ..codec.stepwise import with_pauses
 from ..context import RESERVED_ATTRIBUTE, RUNNING, attributes_of
 from ..definition.interface import Interface
-from ..definition.methods import Method
 from ..definition.replicated import Replicated, layout_of, reports_assignments
 from .undo_log import UndoLog
 
@@ -56,7 +56,7 @@ class FieldAccess:
 
     @contextmanager
     def observing(self) -> Iterator[None]:
-        """Makes objects report to `RUNNING.on_access`. Doing so permanently would slow every command."""
+        """Makes objects report to `RUNNING.on_access`. decisions.md says why this changes their base class."""
         with _lock:
             _observers.add(self)
             Replicated.__getattribute__ = _observed_attribute  # type: ignore[method-assign,assignment]
@@ -82,7 +82,8 @@ class FieldAccess:
         drafts = RUNNING.drafts
         RUNNING.drafts = RUNNING.on_access = None
         try:
-            for _ in self.touch(names):
+            # An abandoned method raises at the first pause, and so never gets a half-saved value.
+            for _ in with_pauses(chain([None], without_collections(self.touch(names)))):
                 pass
         finally:
             RUNNING.drafts, RUNNING.on_access = drafts, self.on_access
@@ -91,41 +92,3 @@ class FieldAccess:
         if self._log is not None:
             yield from self._log.save(names)
         self.touched |= names
-
-    def save_ahead(self, function: Callable[..., Any]) -> Iterator[None]:
-        """Saves the attributes that a function mentions, because it cannot pause for that once it
-        runs. This decides only when they are saved, and never affects a result.
-        """
-        if self._log is None:
-            return
-        mentioned = _mentioned_names(function, [cls for _, cls, _ in self._owners])
-        uses_all = not mentioned.isdisjoint(("vars", "__dict__"))
-        yield from self._log.save(self.names if uses_all else self.names & mentioned)
-
-
-def _mentioned_names(function: Callable[..., Any], classes: Iterable[type[Any]]) -> set[str]:
-    """Returns the names in a function, and in the application's functions and methods that it names."""
-    members = [vars(base) for cls in classes for base in cls.__mro__]
-    names: set[str] = set()
-    functions = [inspect.unwrap(function)]
-    for one in functions:  # it grows meanwhile
-        if not inspect.isfunction(one) or (one.__module__ or "").startswith("raftify_ffi."):
-            continue
-        for name in set(_names_in(one.__code__)) - names:
-            names.add(name)
-            for scope in (one.__globals__, *members):
-                found = scope.get(name)
-                if issubclass(type(found), Method):
-                    functions.append(scope[name].function)
-                elif type(found) is types.FunctionType:
-                    functions.append(found)
-    return names
-
-
-def _names_in(code: types.CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, str):
-            yield constant
-        elif isinstance(constant, types.CodeType):
-            yield from _names_in(constant)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from functools import partial
 from operator import itemgetter
 from typing import Any
 
 from ..codec.records import is_only_data
-from ..codec.stepwise import converted_items
+from ..codec.stepwise import Steps, converted_items
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
 from ..definition.interface import Interface
 from ..definition.layout import Layout
@@ -29,6 +30,7 @@ from ..versions.class_checks import problems_of_upgrade
 from ..versions.history import Versions
 from .field_access import FieldAccess
 from .inactive_fields import Drafts, guard_fields, reset_added_fields
+from .method_thread import MethodThread
 from .row_defaults import row_defaults
 from .slices import Slices
 from .state_check import changed_fields, check_fields
@@ -48,7 +50,12 @@ class NextState:
         versions: Versions,
         moment: Moment,
         log: UndoLog | None,
+        *,
+        uses_thread: bool,
+        before_method: Callable[[], None],
     ) -> None:
+        self._uses_thread = uses_thread
+        self._before_method = before_method
         self._old = old
         self._new = new
         self._old_state = old_state
@@ -75,6 +82,8 @@ class NextState:
         # The values of a lenient version have never had the strict check.
         if new.format < TOUCHED_FIELDS_FORMAT or not versions.strict or not self._access.is_observable:
             await self._slices.run(self._access.touch(self._access.names))
+        elif self._log is not None and not self._uses_thread:
+            await self._slices.run(self._log.save(self._access.names))  # the method cannot pause for it
 
         if state is self._old_state:
             await self._slices.run(new.layout.create_parts(new.version, state), self._in_entry)
@@ -92,14 +101,35 @@ class NextState:
         """Provides the context of a command. Nothing may be awaited in it."""
         moment = self._moment
         moment._entry, moment.version = b"", self._version
-        RUNNING.moment, RUNNING.drafts = moment, self._drafts
-        if self._new.format >= KEPT_ROWS_FORMAT:
-            RUNNING.keeps_rows_in = self._new.version
+        self._set_thread_context()
         try:
             yield
         finally:
             moment._entry, moment.version = None, self._old.version
             RUNNING.moment = RUNNING.drafts = RUNNING.keeps_rows_in = None
+
+    def _set_thread_context(self) -> None:
+        RUNNING.moment, RUNNING.drafts = self._moment, self._drafts
+        if self._new.format >= KEPT_ROWS_FORMAT:
+            RUNNING.keeps_rows_in = self._new.version
+
+    async def _run_methods(self, call_methods: Callable[[], None]) -> None:
+        """Runs a function that calls methods of the application."""
+        self._before_method()
+        if not self._uses_thread:
+            with self._in_entry():
+                call_methods()
+            return
+
+        def on_thread() -> None:
+            self._set_thread_context()
+            call_methods()
+
+        with closing(MethodThread(on_thread, self._slices)) as thread:
+            while not thread.has_ended:
+                with self._in_entry():
+                    thread.run_turn()
+                await self._slices.rest()
 
     def _call(self, method: Callable[..., None], owner: Any, *arguments: Any) -> None:
         """Calls a method of the application, and notes which attributes it uses."""
@@ -141,23 +171,21 @@ class NextState:
         for path, _, layout in self._new.owners():
             for hook in layout.hooks.get(self._version, ()):
                 await self._slices.run(self._access.touch({part.attribute for part in path}))
-                await self._slices.run(self._access.save_ahead(hook))
                 found = await self._slices.run(converted_items(itemgetter(1), owners(state, path)))
 
                 waiting = deque(found)
                 with self._access.observing():
                     while waiting:
-                        self._run_slice_of_hooks(hook, layout, waiting)
+                        await self._run_methods(partial(self._run_slice_of_hooks, hook, layout, waiting))
                         await self._slices.rest()
 
     def _run_slice_of_hooks(self, hook: Callable[[Any], None], layout: Layout, waiting: deque[Any]) -> None:
-        with self._in_entry():
-            while waiting:
-                if (owner := waiting.popleft()) is not None:
-                    self._call(hook, owner)
-                    _reject_undeclared(owner, layout, hook)
-                if self._slices.is_spent:
-                    return
+        while waiting:
+            if (owner := waiting.popleft()) is not None:
+                self._call(hook, owner)
+                _reject_undeclared(owner, layout, hook)
+            if self._slices.is_spent:
+                return
 
     # ---- `before=` ---------------------------------------------------------------------------------------------------
 
@@ -171,9 +199,9 @@ class NextState:
             await self._carry_over(state, inactive)
         elif has_upgrade(new.cls):
             replace_attributes(state, inactive)
-            self._run_upgrade(state)
+            await self._run_upgrade(state)
         else:
-            self._assign_unconverted(state, inactive)
+            await self._slices.run(self._assign_unconverted(state, inactive), self._in_entry)
 
         attributes = vars(state)
         with self._in_entry():
@@ -183,20 +211,19 @@ class NextState:
             if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
                 what = "does not set" if wrong[0] in new.attributes else "sets the undeclared field"
                 raise AttributeError(f"{new.name}.upgrade {what} {wrong[0]}; version {old.version} stays active")
-            new.layout.convert_tables(attributes)
+        await self._slices.run(new.layout.convert_tables(attributes), self._in_entry)
 
-    def _assign_unconverted(self, state: Any, inactive: dict[str, Any]) -> None:
+    def _assign_unconverted(self, state: Any, inactive: dict[str, Any]) -> Steps:
         new = self._new
-        with self._in_entry():
-            attributes = {name: stored_attribute(self._old_state, name) for name in new.attributes - inactive.keys()}
-            attributes |= inactive
-            for name in new.attributes & new.parts.keys():
-                attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
+        attributes = {name: stored_attribute(self._old_state, name) for name in new.attributes - inactive.keys()}
+        attributes |= inactive
+        for name in new.attributes & new.parts.keys():
+            attributes[name] = yield from new.parts[name].renewed(attributes[name], self._moment)
         replace_attributes(state, attributes)
 
-    def _run_upgrade(self, state: Any) -> None:
-        with self._in_entry(), self._access.observing():
-            self._call(self._new.cls.upgrade, state, self._old_state)
+    async def _run_upgrade(self, state: Any) -> None:
+        with self._access.observing():
+            await self._run_methods(partial(self._call, self._new.cls.upgrade, state, self._old_state))
 
     async def _carry_over(self, state: Any, attributes: dict[str, Any]) -> None:
         new = self._new
@@ -204,13 +231,11 @@ class NextState:
         if self._log is not None:
             await self._slices.run(self._log.save(_given_to_constructors(self._old, new)))
         failures = await self._slices.run(plan.fill(self._old_state, attributes), self._in_entry)
-        if has_upgrade(new.cls):
-            await self._slices.run(self._access.save_ahead(new.cls.upgrade))
 
         replace_attributes(state, attributes)
         attributes.clear()  # a value that `upgrade` replaces must be freed
         if has_upgrade(new.cls):
-            self._run_upgrade(state)
+            await self._run_upgrade(state)
             await self._slices.run(plan.convert_assigned(self._old_state, state), self._in_entry)
 
         for name, error in failures.items():

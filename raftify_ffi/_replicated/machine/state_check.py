@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from ..codec.stays_valid import stays_valid
 from ..codec.stepwise import Steps
 from ..codec.values import Codec
 from ..codec.widening import unchanged, widening
@@ -50,8 +51,11 @@ def changed_fields(old: Interface, new: Interface, state: Any, touched: set[str]
         if any(part.name in suspect for part in field.above):
             return True
         before = old.fields[field.name]
-        is_converted = widening(before.kind.annotation, field.kind.annotation) is not unchanged
-        return is_converted or before.is_packed != field.is_packed
+        if before.is_packed != field.is_packed:
+            return True
+        if widening(before.kind.annotation, field.kind.annotation) is unchanged:
+            return False
+        return bool(field.kind.hidden_values) or not stays_valid(before.kind.info, field.kind.info, new.version)
 
     return list(filter(is_changed, new.fields.values()))
 

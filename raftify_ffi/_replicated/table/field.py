@@ -16,6 +16,7 @@ from ..codec.annotations import analyze_type, kind_at
 from ..codec.compare import field_names
 from ..codec.result_encoder import ResultEncoder
 from ..codec.same_encoding import has_same_encoding
+from ..codec.stepwise import Steps, with_pauses
 from ..codec.table_types import TableBacked
 from ..codec.values import Codec
 from ..context import RUNNING
@@ -123,21 +124,33 @@ class TableType:
 
     def convert(self, value: Any) -> TableBackedMapping[Any, Any]:
         """Returns the table to store when a value is assigned to the field."""
+        table, entries = self._begin_conversion(value)
+        for key, item in with_pauses(entries):
+            table[key] = item
+        return table
+
+    def convert_in_steps(self, value: Any) -> Steps:
+        table, entries = self._begin_conversion(value)
+        for key, item in entries:
+            table[key] = item
+            yield
+        return table
+
+    def _begin_conversion(self, value: Any) -> tuple[TableBackedMapping[Any, Any], Iterable[tuple[Any, Any]]]:
+        """Returns the table for a value, and the entries that it still lacks."""
         if not isinstance(value, Mapping):
             raise TypeError(f"{self.where} is a Table; assign Table() or a mapping to it, not {type(value).__name__}")
         if isinstance(value, TableDict) and isinstance(unpacked_from := value.table(), TableBackedMapping):
             value = unpacked_from
         if type(value) is self.cls and value.declared is None:
             value.declared = self
-            return value
+            return value, ()
         declared = value.declared if isinstance(value, TableBackedMapping) else None
         if declared and (self.keeps_rows_of(declared) or self.reads_values_of(declared)):
             shared: Any = copy.copy(value)
             shared.declared = self.with_row_defaults(declared._recorded)
-            return typing.cast("TableBackedMapping[Any, Any]", shared)
-        table = self.convert(self.cls())
-        table.update(value.items())
-        return table
+            return shared, ()
+        return self.convert(self.cls()), value.items()
 
     def replacement(self, old: Any, value: Any) -> TableBackedMapping[Any, Any]:
         """Like `convert`, for a field that holds `old`."""
@@ -211,6 +224,16 @@ class TableBackedMapping(TableBacked, MutableMapping[K, V]):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} with {len(self):,} entries>"
+
+    def update(self, entries: Any = (), /, **named: V) -> None:
+        """Sets several entries, like `dict.update`."""
+        if isinstance(entries, Mapping):
+            for key in with_pauses(entries):
+                self[key] = entries[key]
+        else:
+            super().update(entries if hasattr(entries, "keys") else with_pauses(entries))
+        for name, value in named.items():
+            self[typing.cast("K", name)] = value
 
     def clear(self) -> None:
         """Removes all entries."""

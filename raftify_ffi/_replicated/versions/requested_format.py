@@ -43,7 +43,8 @@ def activation_formats(cls: type[Any]) -> dict[int, int]:
     formats = {}
     for old, new in pairwise(versions):
         only_carries_over = old.cls is not new.cls and not has_upgrade(new.cls)
-        if new.has_hooks or only_carries_over or may_use_carry_over(old, new):
+        may_convert_tables = old.cls is not new.cls and _table_types(old) != _table_types(new)
+        if new.has_hooks or only_carries_over or may_convert_tables or may_use_carry_over(old, new):
             formats[new.version] = TOUCHED_FIELDS_FORMAT
         elif warnings_of(new) or _may_build_zones(old, new):
             formats[new.version] = EXTRA_TYPES_UPGRADE_FORMAT
@@ -54,6 +55,11 @@ def activation_obstacles(cls: type[Any]) -> dict[int, str]:
     """Maps each version that must not be activated to the reason."""
     versions = [interface for _, interface in sorted(versions_of(cls).items())]
     return {new.version: text for old, new in pairwise(versions) if (text := next(obstacles(old, new), ""))}
+
+
+def _table_types(interface: Interface) -> dict[str, Any]:
+    tables = {name: field.table for name, field in interface.fields.items() if field.table}
+    return {name: table.as_dict for name, table in tables.items() if issubclass(table.cls, Table)}
 
 
 def _may_build_zones(old: Interface, new: Interface) -> bool:

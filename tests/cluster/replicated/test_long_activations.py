@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Raft, RaftError, RaftTimeout, Replicated, command, on_activation, query
-from raftify_ffi._replicated.machine import slices
+from raftify_ffi import Closed, Raft, RaftError, RaftTimeout, Replicated, command, on_activation, query
+from raftify_ffi._replicated.machine import method_thread, slices
 from support.harness import free_addrs, quick_config
 from support.polling import TIMEOUT
 
@@ -57,7 +57,8 @@ class HeldNode:
         self._is_halfway = asyncio.Event()
         self.may_continue = asyncio.Event()
         monkeypatch.setattr(slices, "SLICE_S", 0)
-        monkeypatch.setattr(slices.Slices, "rest", self._rest)
+        monkeypatch.setattr(method_thread, "TURN_TIMEOUT_S", None)
+        monkeypatch.setattr(slices.SlicedWork, "_between_slices", self._rest)
 
     async def _rest(self) -> None:
         if self._store.levels() == [1, 0, 0]:
@@ -99,6 +100,17 @@ async def test_calls_reads_and_snapshots_wait_for_the_whole_activation(
         assert await raft.call(New.levels) == [1, 1, 1]
 
 
+async def test_a_stale_read_finishes_the_activation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = await held_node(tmp_path, monkeypatch)
+    async with node.build() as raft:
+        activation = await node.begin_activation(raft)
+        assert raft.stale_read(lambda store: store.levels()) == [1, 1, 1]
+
+        node.may_continue.set()
+        await activation
+        assert await raft.call(New.total) == 3
+
+
 async def test_a_stop_shows_and_stores_no_half_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await held_node(tmp_path, monkeypatch)
     async with node.build() as raft:
@@ -107,6 +119,8 @@ async def test_a_stop_shows_and_stores_no_half_state(tmp_path: Path, monkeypatch
         with suppress(RaftTimeout):
             await raft.close(timeout=0.1)
         assert all(isinstance(outcome, RaftError) for outcome in await waiting)
+        with pytest.raises(Closed, match="in the middle of an activation"):
+            raft.stale_read(lambda store: store.levels())
 
     node.may_continue.set()
     async with node.build(New()) as raft:

@@ -118,6 +118,7 @@ FIELD_EDITS = [
     "other: int = 2",
     "pass",
     "other: int = 1\n    gained: str = 'g'",
+    "other: int = 1\n    gained: str = None",
     "other: int = 1\n    def __post_init__(self): raise ValueError('never')",
 ]
 #: `IT` is `self` or `old`. `reversed` hides a name from whatever reads the code.

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import decimal
+import errno
+import itertools
+import sqlite3
+import threading
 import tracemalloc
+from contextlib import closing, suppress
 from typing import Any
 
 import pytest
 
 from raftify_ffi import Replicated
+from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.context import RUNNING
-from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
-from raftify_ffi._replicated.machine import slices
+from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT, TOUCHED_FIELDS_FORMAT
+from raftify_ffi._replicated.machine import method_thread, slices
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.versions.requested_format import activation_formats
 from support.replicated.generated_activations import outcome_of, program
@@ -64,8 +71,27 @@ async def deployed(module: Any, data: Any, format: int = TOUCHED_FIELDS_FORMAT) 
     return replica
 
 
+@pytest.fixture(autouse=True)
+def patient_methods(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A pause of the machine must not repeat a method whose calls a test counts."""
+    monkeypatch.setattr(method_thread, "TURN_TIMEOUT_S", None)
+
+
+async def paused_activation(replica: Replica, module: Any, monkeypatch: pytest.MonkeyPatch) -> asyncio.Task[None]:
+    """Returns at the first pause after the application has added to `made`."""
+    monkeypatch.setattr(slices, "SLICE_S", 0)
+    activation = asyncio.create_task(replica.upgrade(2))
+    while not (module.made or activation.done()):
+        await asyncio.sleep(0)
+    return activation
+
+
 @pytest.mark.parametrize("seed", range(8))
-async def test_skipping_work_changes_no_outcome_and_a_failure_changes_nothing(seed: int) -> None:
+async def test_skipping_work_changes_no_outcome_and_a_failure_changes_nothing(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if seed % 2:
+        monkeypatch.setattr(slices, "SLICE_S", 0)
     text = program(seed, is_odd=False)
     outcome = await outcome_of(text, TOUCHED_FIELDS_FORMAT)
     assert outcome == await outcome_of(text, CARRY_OVER_FORMAT)
@@ -185,30 +211,196 @@ async def test_a_deeply_nested_value_is_restored(load: Load) -> None:
 async def test_other_tasks_run_during_a_conversion_and_outside_its_context(
     load: Load, monkeypatch: pytest.MonkeyPatch, old: str, new: str, data: str, format: int
 ) -> None:
-    monkeypatch.setattr(slices, "SLICE_S", 0)
     module = shop(load, old, new)
     replica = await deployed(module, eval(data, {"items": [module.Item("a")] * 200}), format)
-    activation = asyncio.create_task(replica.upgrade(2))
-    while not (module.made or activation.done()):
-        await asyncio.sleep(0)
+    activation = await paused_activation(replica, module, monkeypatch)
 
     assert 0 < len(module.made) < 100
     assert (RUNNING.moment, replica.state.raft._entry, type(replica.state)) == (None, None, module.Old)
     await activation
 
 
-async def test_a_cancelled_activation_stops_observing(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(slices, "SLICE_S", 0)
-    module = shop(load, "dict[int, Shelf]", method=HOOK + "made.append(1)")
+@pytest.mark.parametrize(
+    ("old", "new", "work"),
+    [
+        ("Table[int, Item]", "Table[int, dict[str, str]]", "self.data = old.data"),
+        ("Table[int, Item]", "dict[int, str]", "self.data = {key: row.text for key, row in old.data.items()}"),
+        ("Table[int, Item]", "Table[int, int]", "self.data = dict.fromkeys(range(50), 1)"),
+        ("Table[int, Item]", "Table[int, int]", "self.data.update(dict.fromkeys(range(50), 1))"),
+        ("dict[int, Item]", "dict[int, int]", "getattr(old, 'PINNED'.lower())"),
+    ],
+)
+async def test_other_tasks_run_while_the_library_works_for_a_method(
+    load: Load, monkeypatch: pytest.MonkeyPatch, old: str, new: str, work: str
+) -> None:
+    module = shop(load, old, new, UPGRADE + f"old.data; self.data = {{}}; made.append(1); {work}; made.append(2)")
+    replica = await deployed(module, dict.fromkeys(range(50), module.Item("a")))
+    activation = await paused_activation(replica, module, monkeypatch)
+    assert (module.made, replica.state.raft._entry) == ([1], None)
+    await activation
+    assert module.made == [1, 2]
+
+
+def test_an_upgrade_that_converts_a_table_requests_the_format_in_which_it_pauses(load: Load) -> None:
+    method = UPGRADE + "self.data = old.data; self.total = 0; self.pinned = []"
+    module = shop(load, "Table[int, int]", "Table[int, float]", method)
+    assert activation_formats(module.New) == {2: TOUCHED_FIELDS_FORMAT}
+
+
+async def test_an_old_format_renews_parts_and_their_tables_in_slices(
+    load: Load, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    parts = """
+class Loose(Replicated, name="Box"):
+    rows: dict[int, Counted]
+class Packed(Replicated, name="Box"):
+    rows: Table[int, Counted]
+class Base("""
+    module = load(SHOP, {"class Base(": parts, "OLD": "dict[int, Loose]", "NEW": "dict[int, Packed]"})
+    part = module.Loose()
+    part.rows = dict.fromkeys(range(50), module.Counted("a"))
+    replica = await deployed(module, {1: part}, CLASS_FORMAT)
+    activation = await paused_activation(replica, module, monkeypatch)
+    assert 0 < len(module.made) < 50
+    await activation
+    assert len(replica.state.data[1].rows) == 50
+
+
+async def test_a_cancelled_activation_ends_its_method(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    method = HOOK + "import threading; made.append(threading.current_thread()); self.data[1] = 1"
+    module = shop(load, "dict[int, int]", method=method)
     replica = await deployed(module, {})
-    activation = asyncio.create_task(replica.upgrade(2))
-    while not (module.made or activation.done()):
-        await asyncio.sleep(0)
+    activation = await paused_activation(replica, module, monkeypatch)
 
     activation.cancel()
     with pytest.raises(asyncio.CancelledError):
         await activation
+    module.made[0].join()
+    assert replica.state.data == {}
     assert "__getattribute__" not in vars(Replicated)
+
+
+@pytest.mark.parametrize(("format", "is_debug"), [(CARRY_OVER_FORMAT, False), (TOUCHED_FIELDS_FORMAT, True)])
+async def test_a_method_stays_on_the_loops_thread_in_old_formats_and_in_debug_mode(
+    load: Load, format: int, is_debug: bool
+) -> None:
+    module = shop(load, "dict[int, int]", method=HOOK + "import threading; made.append(threading.get_ident())")
+    replica = await deployed(module, {}, format)
+    asyncio.get_running_loop().set_debug(is_debug)
+    await replica.upgrade(2)
+    assert module.made == [threading.get_ident()]
+
+
+async def test_a_method_gives_way_to_a_task_that_needs_its_lock(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(method_thread, "TURN_TIMEOUT_S", 0.05)
+    method = HOOK + "\n        self.total += 1\n        with lock: made.append(1); self.data[1] += 1"
+    module = shop(load, "dict[int, int]", method=method)
+    module.lock = threading.Lock()
+    replica = await deployed(module, {1: 1})
+    activation = await paused_activation(replica, module, monkeypatch)
+    with module.lock:
+        assert module.made
+    await activation
+    assert (replica.state.total, replica.state.data) == (1, {1: 2})
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_a_method_that_gives_way_needlessly_has_the_same_outcome(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = program(seed, is_odd=False)
+    expected = await outcome_of(text, TOUCHED_FIELDS_FORMAT)
+
+    monkeypatch.setattr(slices, "SLICE_S", 0)
+    turns = itertools.count()
+    run_turn = method_thread.MethodThread.run_turn
+
+    def run_one_turn_late(thread: method_thread.MethodThread) -> None:
+        if next(turns) != seed % 16:
+            return run_turn(thread)
+        monkeypatch.setattr(method_thread, "TURN_TIMEOUT_S", 0)
+        run_turn(thread)
+        thread._thread.join()
+
+    monkeypatch.setattr(method_thread.MethodThread, "run_turn", run_one_turn_late)
+    assert await outcome_of(text, TOUCHED_FIELDS_FORMAT) == expected
+
+
+async def test_a_method_has_the_nodes_loop_and_decimal_context(load: Load) -> None:
+    method = HOOK + "import asyncio, decimal; made.extend([asyncio.get_running_loop(), decimal.getcontext().prec])"
+    module = shop(load, "dict[int, int]", method=method)
+    replica = await deployed(module, {})
+    with decimal.localcontext(decimal.Context(prec=5)):
+        await replica.upgrade(2)
+    assert module.made == [asyncio.get_running_loop(), 5]
+
+
+@pytest.mark.parametrize("has_threads", [True, False])
+async def test_a_method_that_needs_the_loops_thread_has_the_result_of_one_call(load: Load, has_threads: bool) -> None:
+    module = shop(load, "dict[int, int]", method=HOOK + "self.total += self.raft.random.randrange(9999); db.cursor()")
+    older, newer = await deployed(module, {}, CARRY_OVER_FORMAT), await deployed(module, {})
+    stack_size = threading.stack_size(0 if has_threads else 1 << 60)
+    try:
+        with closing(sqlite3.connect(":memory:")) as module.db:
+            await older.upgrade(2)
+            await newer.upgrade(2)
+    finally:
+        threading.stack_size(stack_size)
+    assert newer.state.total == older.state.total > 0
+
+
+@pytest.mark.parametrize("format", [CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT])
+@pytest.mark.parametrize("can_await", [False, True])
+async def test_a_reader_neither_sees_a_failing_activation_nor_changes_its_outcome(
+    load: Load, monkeypatch: pytest.MonkeyPatch, format: int, can_await: bool
+) -> None:
+    module = shop(load, "dict[int, int]", method=HOOK + "self.total = 1; made.append(1); self.data.clear(); 1 / 0")
+    replica = await deployed(module, {1: 1}, format)
+    activation = await paused_activation(replica, module, monkeypatch)
+    try:
+        raise MemoryError from OSError(errno.ENOSPC, "the reader's own problem")
+    except MemoryError:
+        if can_await:
+            await replica.machine.activation.wait_for_whole_state()
+        else:
+            assert replica.machine.activation.make_state_whole()
+
+    assert (replica.state.total, replica.state.data) == (0, {1: 1})
+    with pytest.raises(ZeroDivisionError) as raised:
+        await activation
+    assert not is_node_fault(raised.value)
+
+
+async def test_a_reader_gets_the_old_state_during_a_conversion(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = shop(load, "dict[int, Item]", "dict[int, Counted]", UPGRADE + "self.total = 1")
+    replica = await deployed(module, dict.fromkeys(range(200), module.Item("b")))
+    activation = await paused_activation(replica, module, monkeypatch)
+    assert replica.machine.activation.make_state_whole()
+    assert type(replica.state) is module.Old
+    await activation
+
+
+@pytest.mark.parametrize(
+    ("gained", "is_checked"),
+    [
+        ("note: str = ''", False),
+        ("note: int | None = None", False),
+        ("note: tuple[int, ...] = ()", False),
+        ("note: str = None", True),
+        ("note: list[int] = ()", True),
+        ("note: int | str = 2**70", True),
+        ("def __post_init__(self): pass", True),
+    ],
+)
+async def test_converted_records_are_checked_unless_their_types_prove_them_valid(
+    load: Load, gained: str, is_checked: bool
+) -> None:
+    wider = {"Wider:\n    text: str | None": f"Wider:\n    text: str | None\n    {gained}"}
+    module = load(SHOP, wider, {"OLD": "dict[int, Item]", "NEW": "dict[int, Wider]"})
+    replica = await deployed(module, {1: module.Item(5)})
+    with suppress(TypeError):
+        await replica.upgrade(2)
+    assert type(replica.state) is (module.Old if is_checked else module.New)
 
 
 @pytest.mark.parametrize("format", [CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT])
