@@ -28,6 +28,7 @@ nav:
   - Guarantees:
       - reference/guarantees.md
       - reference/performance.md
+      - reference/activation-costs.md
   - Run in production:
       - Deploy:
           - operations/deploy.md
