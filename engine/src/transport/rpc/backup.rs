@@ -219,11 +219,18 @@ async fn committed(gate: &Gate, limit: Timeout) -> Result<u64> {
         match gate.ask(Request::Read, limit).await {
             Ok(Reply::ReadIndex(index)) => return Ok(index),
             Ok(_) => return Err(unexpected_reply()),
+            Err(error) if error.code == ErrorCode::NotLeader && has_invalid_state(gate).await => return Err(error),
             Err(error) if error.retryable() && left > 0 => left = left.saturating_sub(1),
             Err(error) => return Err(error),
         }
         tokio::time::sleep(ELECTION_PAUSE).await;
     }
+}
+
+/// Whether the node is held back as a canary (S48). Unlike an election or a pause, that is not worth waiting for.
+async fn has_invalid_state(gate: &Gate) -> bool {
+    let Ok(Reply::Text(status)) = gate.ask(Request::Status, Timeout::Default).await else { return false };
+    serde_json::from_str::<serde_json::Value>(&status).is_ok_and(|status| status.get("canary").is_some())
 }
 
 /// Opens a local snapshot that includes `index`, and returns it with its own index.
