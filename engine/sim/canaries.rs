@@ -132,6 +132,55 @@ fn s48_a_wrong_snapshot_is_replaced_even_if_the_rollback_came_before_the_compari
     assert_eq!(log.identity.releases.healed_index, status(&world, 1).snapshot_index);
 }
 
+/// Node 1 runs these releases while nothing is compared.
+fn after_uncompared(releases: &[u64]) -> World {
+    let mut world = started(1, profile(3));
+    world.verify_interval = Duration::ZERO;
+    (1..=3).for_each(|id| deploy(&mut world, id, OLD));
+    for release in releases {
+        deploy(&mut world, 1, *release);
+        write(&mut world);
+    }
+    assert!(tainted(&world) == [1] && !has_alarm(&world));
+    world
+}
+
+fn verify(world: &mut World) {
+    request(world, 2, Request::Admin(AdminCommand::Verify)).unwrap();
+    world.run_for(3 * SECOND);
+}
+
+#[test]
+fn s48_a_harmless_release_heals_the_state_that_an_uncompared_one_has_left() {
+    for releases in [&[HARMFUL, HARMLESS][..], &[HARMFUL, OLD, HARMLESS], &[HARMFUL, HARMLESS, HARMLESS + 1]] {
+        let mut world = after_uncompared(releases);
+        verify(&mut world);
+        assert_eq!(status(&world, 1).verification.unwrap().replaced_states.len(), 1);
+        verify(&mut world);
+        assert_heals(&mut world);
+    }
+}
+
+#[test]
+fn s48_a_harmful_release_after_an_uncompared_one_is_held_back_when_it_differs_again() {
+    let mut world = after_uncompared(&[HARMLESS, HARMFUL]);
+    verify(&mut world);
+    assert!(held_back(&world).is_empty() && tainted(&world).is_empty());
+    write(&mut world);
+    verify(&mut world);
+    assert!(!status(&world, 1).canary.unwrap().healing);
+}
+
+#[test]
+fn s48_one_equal_comparison_clears_the_earlier_releases() {
+    let mut world = started(1, profile(3));
+    deploy(&mut world, 1, HARMLESS);
+    deploy(&mut world, 1, HARMFUL);
+    verify(&mut world);
+    write(&mut world);
+    assert!(!status(&world, 1).canary.unwrap().healing);
+}
+
 #[test]
 fn s48_a_canary_whose_command_raises_is_held_back_instead_of_stopped() {
     for leader in [1, 2] {
@@ -298,7 +347,7 @@ fn s22_no_version_is_activated_during_an_alarm_unless_it_is_forced() {
 enum Rollout {
     /// No node is ever held back.
     Harmless,
-    /// Only a minority is upgraded. The others stay right, and a rollback heals the rest.
+    /// Only a minority is upgraded. The others stay right, only the harmful release is blamed, and a rollback heals.
     Careful,
     /// Any node runs any release, amid repairs, short logs and full disks. A repair ends it.
     Reckless,
@@ -320,7 +369,7 @@ fn roll_out(seed: u64) {
     let upgraded: Vec<u64> = all.iter().copied().filter(is_upgraded).collect();
     let releases = match rollout {
         Rollout::Harmless => &[OLD, HARMLESS, HARMLESS + 1][..],
-        Rollout::Careful => &[OLD, HARMFUL],
+        Rollout::Careful => &[OLD, HARMLESS, HARMFUL, HARMFUL],
         Rollout::Reckless => &[OLD, HARMLESS, HARMFUL, HARMFUL + 1],
     };
     for _ in 0..60 {
@@ -341,6 +390,10 @@ fn roll_out(seed: u64) {
         world.run_for(rng.range(0, 200 * MILLI));
         let harmed = [held_back(&world), tainted(&world)].concat();
         assert!(harmed.iter().all(|id| rollout != Rollout::Harmless && is_upgraded(id)), "{harmed:?} are harmed");
+        for id in held_back(&world).into_iter().filter(|_| rollout == Rollout::Careful) {
+            let is_blamed = !status(&world, id).canary.unwrap().healing;
+            assert!(!is_blamed || world.hosts[&id].release == HARMFUL, "node {id} blames a harmless release");
+        }
     }
 
     world.calm();

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::types::cluster::{ClusterState, NodeId};
-use crate::types::releases::{InvalidState, ReleaseRecord, ReleaseReport};
+use crate::types::releases::{precedes, InvalidState, ReleaseRecord, ReleaseReport, Writer};
 use crate::types::verification::Difference;
 
 pub(crate) struct Facts<'a> {
@@ -68,13 +68,29 @@ pub(crate) fn earlier_majority(facts: &Facts<'_>, record: &ReleaseRecord, among:
     facts.is_majority(&members).then_some(members)
 }
 
+/// Returns the first other release that can have caused a difference from these members. It is newer than the release
+/// of one of them, and was replaced here before its last changes were compared.
+pub(crate) fn other_suspect(facts: &Facts<'_>, record: &ReleaseRecord, members: &[NodeId]) -> Option<Writer> {
+    let is_upgrade = |writer: &Writer| {
+        let is_earlier = |report: &ReleaseReport| precedes(&record.order, report.state_release, writer.release);
+        members.iter().any(|id| facts.reports(*id, is_earlier))
+    };
+    record.writers.iter().copied().filter(|writer| writer.release != record.state_release).find(is_upgrade)
+}
+
 /// Decides what the alarm means for this node.
 pub(crate) fn judge(facts: &Facts<'_>, record: &ReleaseRecord) -> Verdict {
     let disputes: Vec<&Difference> = facts.disputes(facts.id).filter(|it| it.index > record.healed_index).collect();
     if disputes.is_empty() {
         return Verdict::Undisputed;
     }
-    if record.has_unrelated_difference || disputes.iter().any(|it| it.index <= record.since_index) {
+    if facts.members.is_empty() {
+        return Verdict::Undecided;
+    }
+
+    let suspect = other_suspect(facts, record, &facts.cluster.voters);
+    let upgrade_index = suspect.map_or(record.since_index, |it| it.since_index.min(record.since_index));
+    if record.has_unrelated_difference || disputes.iter().any(|it| it.index <= upgrade_index) {
         return Verdict::Unrelated;
     }
 

@@ -82,6 +82,20 @@ fn s48_a_difference_counts_only_if_the_upgrade_can_have_caused_it() {
 }
 
 #[test]
+fn s48_a_difference_from_before_the_start_counts_if_the_replaced_release_was_a_canary() {
+    for (releases, expected) in [("311", held_by("23")), ("321", held_by("23")), ("322", Verdict::Unrelated)] {
+        let mut case = case(releases, "23|1");
+        case.record.note_writer(2, INDEX - 1);
+        case.record.note_writer(3, INDEX);
+        case.record.since_index = INDEX;
+        assert_eq!(case.verdict(), expected, "{releases}");
+
+        case.members.clear();
+        assert_eq!(case.verdict(), Verdict::Undecided, "no member has reported its release");
+    }
+}
+
+#[test]
 fn s48_the_majority_consists_of_voters_that_are_known_to_be_valid() {
     let after = |change: fn(&mut Case)| {
         let mut case = case("211", "23|1");

@@ -17,7 +17,7 @@ use crate::types::cluster::NodeId;
 use crate::types::ids::nodes;
 use crate::types::log_state::FOUNDING_INDEX;
 use crate::types::releases::{precedes, CanaryStatus, InvalidState, ReleaseRecord, ReleaseReport};
-use decision::{earlier_majority, judge, Facts, Verdict};
+use decision::{earlier_majority, judge, other_suspect, Facts, Verdict};
 
 /// The maximum length of the stored edits, in characters.
 const MAX_EDITS_CHARS: usize = 1000;
@@ -43,12 +43,26 @@ fn take_over(record: &mut ReleaseRecord, local: &Local, index: u64) {
     record.edits = local.config.code_edits.chars().take(MAX_EDITS_CHARS).collect();
 }
 
+/// Marks the state as invalid. If several releases can be the cause, the difference proves nothing about any of them.
+/// The node then heals immediately, and is held back only if it differs again.
+fn invalidate(record: &mut ReleaseRecord, facts: &Facts<'_>, invalid: InvalidState) {
+    let suspect = other_suspect(facts, record, &invalid.majority);
+    if let Some(suspect) = suspect {
+        // The donor must run neither release, and the snapshots of both may be wrong.
+        record.state_release = suspect.release;
+        record.since_index = record.since_index.min(suspect.since_index);
+    }
+    record.has_several_suspects = suspect.is_some();
+    record.invalid = Some(invalid);
+}
+
 /// Returns the directory's record with this start added.
 pub(crate) fn record_start(local: &Local, consensus: &Consensus) -> ReleaseRecord {
     let mut record = local.identity.releases.clone();
     let running = local.config.code_id;
     record.is_new |= running != 0 && consensus.last_index() <= FOUNDING_INDEX;
     record.note(running);
+    record.note_writer(running, consensus.commit_index());
 
     if record.is_earlier(running) {
         return record;
@@ -68,8 +82,10 @@ pub(crate) fn record_divergence(local: &Local, peers: &PeerTable, index: u64) ->
     let mut record = local.identity.releases.clone();
     if local.config.canary && !record.is_invalid() && !record.has_unrelated_difference {
         let members: Vec<NodeId> = local.cluster.member_ids().collect();
-        let majority = earlier_majority(&facts(local, peers), &record, &members);
-        record.invalid = majority.map(|majority| InvalidState { label: "a command's outcome".into(), index, majority });
+        let facts = facts(local, peers);
+        if let Some(majority) = earlier_majority(&facts, &record, &members) {
+            invalidate(&mut record, &facts, InvalidState { label: "a command's outcome".into(), index, majority });
+        }
     }
     record
 }
@@ -94,9 +110,10 @@ fn note_members(record: &mut ReleaseRecord, facts: &Facts<'_>) {
     }
 }
 
-/// Whether this node's state is invalid, and it runs another release than the one that computed it.
+/// Whether this node's state is invalid, and the running release is not known to be the cause.
 pub(crate) fn is_healing(local: &Local) -> bool {
-    local.has_invalid_state() && local.identity.releases.state_release != local.config.code_id
+    let record = &local.identity.releases;
+    record.is_invalid() && (record.has_several_suspects || record.state_release != local.config.code_id)
 }
 
 /// The connected members whose snapshot may replace this node's invalid state.
@@ -182,9 +199,8 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
         }
         None => "It serves again once that is done".into(),
     };
-    Some(format!(
-        "it replaces its state with another member's snapshot, because under a withdrawn release {finding}. {progress}"
-    ))
+    let cause = if record.has_several_suspects { "one of its latest releases" } else { "a withdrawn release" };
+    Some(format!("it replaces its state with another member's snapshot, because under {cause} {finding}. {progress}"))
 }
 
 impl Canary {
@@ -215,6 +231,8 @@ impl Canary {
             if is_replaced || is_source {
                 (record.invalid, self.received_index) = (None, None);
                 take_over(&mut record, local, pipeline.applied_index());
+                record.writers.clear();
+                record.note_writer(local.config.code_id, pipeline.applied_index());
             }
             return record;
         }
@@ -222,15 +240,23 @@ impl Canary {
         match judge(&facts, &record) {
             Verdict::Undisputed => {
                 record.has_unrelated_difference = false;
-                if record.state_release != local.config.code_id && self.was_compared(&facts) {
-                    take_over(&mut record, local, self.start_index);
+                if self.was_compared(&facts) {
+                    self.clear_other_releases(&mut record, local);
                 }
             }
             Verdict::Unrelated => record.has_unrelated_difference = true,
-            Verdict::HoldBack(invalid) if local.config.canary => record.invalid = Some(invalid),
+            Verdict::HoldBack(invalid) if local.config.canary => invalidate(&mut record, &facts, invalid),
             Verdict::HoldBack(_) | Verdict::Undecided => {}
         }
         record
+    }
+
+    /// Records that the releases before this start have left a correct state.
+    fn clear_other_releases(&self, record: &mut ReleaseRecord, local: &Local) {
+        record.writers.retain(|writer| writer.release == local.config.code_id);
+        if record.state_release != local.config.code_id {
+            take_over(record, local, self.start_index);
+        }
     }
 
     /// Whether a whole pass since this start has compared this node with a majority.

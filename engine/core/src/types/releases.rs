@@ -41,6 +41,22 @@ pub struct ReleaseRecord {
     /// The index of the last snapshot that replaced an invalid state. Earlier snapshots and differences do not count.
     #[prost(uint64, tag = "8")]
     pub healed_index: u64,
+    /// The releases that have run here since the state was last found equal or replaced, oldest first.
+    #[prost(message, repeated, tag = "9")]
+    pub writers: Vec<Writer>,
+    /// Whether several releases can have made the state invalid. It then heals under any release.
+    #[prost(bool, tag = "10")]
+    pub has_several_suspects: bool,
+}
+
+/// A release that may have changed the state.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Writer {
+    #[prost(fixed64, tag = "1")]
+    pub release: ReleaseId,
+    /// The commit index when it first ran on this state.
+    #[prost(uint64, tag = "2")]
+    pub since_index: u64,
 }
 
 impl ReleaseRecord {
@@ -61,8 +77,15 @@ impl ReleaseRecord {
         if self.order.len() >= MAX_RELEASES {
             let oldest = self.order.iter().copied().find(|id| *id != self.state_release);
             self.order.retain(|id| Some(*id) != oldest);
+            self.writers.retain(|writer| Some(writer.release) != oldest);
         }
         self.order.push(release);
+    }
+
+    pub(crate) fn note_writer(&mut self, release: ReleaseId, since_index: u64) {
+        if release != 0 && self.writers.iter().all(|writer| writer.release != release) {
+            self.writers.push(Writer { release, since_index });
+        }
     }
 }
 
