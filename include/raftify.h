@@ -1211,6 +1211,7 @@ struct raftify_config *raftify_config_new(void);
  *   store_kind                    -          what the state machine is: see below
  *   code                          -          fingerprint of the state machine's code: see below
  *   code_changed_at               0          last index that other code applied: see below
+ *   code_checked_at               0          last index at which a replay is checked: see below
  *   code_id                       0          number that identifies the application's release: see below
  *   code_edits                    -          what this release has edited: see below
  *   canary                        false      hold this node back if its release differs: see below
@@ -1325,6 +1326,9 @@ struct raftify_config *raftify_config_new(void);
  *
  * "code_changed_at": the node sends its snapshot to a peer that lacks entries up to this index, so that
  * the peer does not apply them with the new code.
+ *
+ * "code_checked_at": the node takes no snapshot and answers no stale query before this index, so that the
+ * state machine can still reject its replay. Since: 0.7.0.
  *
  * "canary": if this node's state differs from that of a majority whose "code_id" it has seen before its
  * own, it stops applying and serving, and its error quotes "code_edits". When it is started with another

@@ -44,6 +44,16 @@ class Histograms(Struct):
     sync: Histogram
 
 
+class Pass(Struct):
+    started_index: int
+    finished_index: int
+    compared: list[int]
+
+
+class Passes(Struct, frozen=True):
+    last: Pass | None = None
+
+
 class NativeStatus(Struct):
     leader_id: int | None
     commit_index: int
@@ -57,6 +67,7 @@ class NativeStatus(Struct):
     durations: Histograms
     versions: Versions = Versions()
     format: Formats = field(default_factory=Formats)
+    verification: Passes = Passes()
     quota: Quota | None = None
     disk: Disk | None = None
     #: The store repeats its checks for the switch whenever this rises. None once the switch has begun.

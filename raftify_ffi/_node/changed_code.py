@@ -110,6 +110,8 @@ class CodeWatch:
         self.differing_index = 0
         #: Called with the index of each entry up to `replays_until`.
         self.on_replay: Callable[[int], None] = lambda index: None
+        #: Called periodically while the node runs.
+        self.on_poll: Callable[[], None] = lambda: None
 
         #: The parts of the status's texts, by their keys and by whether they are errors.
         self._reports: dict[tuple[str, bool], str] = {}
@@ -162,6 +164,7 @@ class CodeWatch:
                 except WrongDirectory as error:
                     return self.stop(error)
             self._report_changes()
+            self.on_poll()
             await asyncio.sleep(_POLL_INTERVAL_S)
 
     def end(self, last_index: int) -> None:
@@ -189,6 +192,17 @@ class CodeWatch:
     def members(self, status: NativeStatus) -> dict[int, Release]:
         """Returns the releases of the other members that are connected."""
         return {member: one.release for member, one in self._announcements(status).items()}
+
+    def may_be_canary(self) -> bool:
+        """Returns whether releases are mixed, and this one is not known to run on a majority (S48)."""
+        status = self._status() if self.policy.holds_back_canary else None
+        if status is None:
+            return False
+
+        members = self.members(status) | {self._node_id: self.release}
+        alike = {member for member, release in members.items() if release.id == self.release.id}
+        has_majority = len(alike.intersection(status.voters)) > len(status.voters) // 2
+        return len(alike) < len(members) and not has_majority
 
     def _announcements(self, status: NativeStatus) -> dict[int, Announcement]:
         connected = [member for member, peer in status.peers.items() if peer.connected]

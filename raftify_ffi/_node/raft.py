@@ -590,7 +590,7 @@ class Raft(Generic[S]):
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.
-            NotLeader: The node is held back, because its state is invalid.
+            NotLeader: The node's state is invalid, or it has yet to check a new release's replay.
             Closed: The node has stopped in the middle of an activation.
         """
         node = self._caller.node()
@@ -598,6 +598,9 @@ class Raft(Generic[S]):
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
         if node.was_held_back and node.has_invalid_state():
             raise NotLeader(f"{node.name} cannot serve requests: {node.status().error}", retryable=True)
+        if node.awaits_replay_check and not node.caught_up:
+            text = f"{node.name} has not passed the check of this release's replay; wait until it is ready"
+            raise NotLeader(text, retryable=True)
         machine = self._caller.machine
         if machine is not None and not machine.activation.make_state_whole():
             raise Closed(f"{node.name} has stopped in the middle of an activation; restart it")

@@ -2,7 +2,7 @@
 
 The node compares the hashes during its replay. If a difference would be refused, a dry run comes
 first, before the engine opens the directory. Then a refused release has not served, voted or
-written anything.
+written anything. If it cannot run, the node serves and stores no state until its replay has passed.
 """
 
 from __future__ import annotations
@@ -19,13 +19,14 @@ from .._apply.decimal_context import DecimalContext
 from .._apply.global_settings import SettingsTracker
 from .._apply.replies import text_of
 from .._bridge.recording import Recording, recorded
-from .._errors import StorageError, WrongDirectory
+from .._errors import RaftError, StorageError, WrongDirectory
 from .._ffi.offline import inspect
 from .._model.digests import StateDigest
 from .._model.reentrancy import enter_store
 from .._replicated.api.nodes import (
     STATE_HASHES_FILE,
     Action,
+    CannotCheck,
     DryRun,
     HashComparison,
     HashedSlice,
@@ -67,15 +68,22 @@ class ReplayCheck:
         file = code.directory / STATE_HASHES_FILE
         self._hashes = StateHashes.read(file)
         self.writer = HashWriter(node, self._hashes, file)
+        #: The hashes that wait for the result of their pass, if it may hold this node back (S48, canary).
+        #: After a crash before that mark is durable, recorded ones would get the rollback refused.
+        self._pending: StateHashes | None = None
 
         #: The index of the snapshot that the state is restored from.
         self._restored_index = 0
+        #: The end of the log at this start. It is read only if there are hashes to check.
+        self._last_index = 0
         self._slices = self._slices_to_check()
         self._comparison = HashComparison(machine, self._slices)
         #: The comparison covers the whole state up to here.
         self._checked_index = self._slices[0].index if any(one.is_last for one in self._slices) else 0
         #: The end of the entries that were reported as unchecked, or 0.
         self._unchecked_until = 0
+        #: Whether the dry run has failed for a reason that need not affect the node's own replay.
+        self._lacks_dry_run = False
 
     def _pair(self, other: ReleaseIds) -> Pair:
         return self._code.policy.pair(self._code.record.with_known_source(other.release()))
@@ -93,6 +101,7 @@ class ReplayCheck:
             return []  # a snapshot will replace the state that was hashed (S48, canary)
 
         self._restored_index = (report["snapshot"] or {}).get("index", 0)
+        self._last_index = report["last_index"]
         slices = []
         for one in passes:
             if one[0].index > self._restored_index and one[0].digest_version == self._machine.digest_version:
@@ -105,6 +114,12 @@ class ReplayCheck:
     def needs_dry_run(self) -> bool:
         releases = {one.release for one in self._slices}
         return any(self._pair(one).decide(Occasion.DIFFERING_REPLAY) is Action.REFUSE for one in releases)
+
+    def settings(self) -> dict[str, object]:
+        """Returns the engine's settings."""
+        if not self.needs_dry_run:
+            return {}
+        return {"code_checked_at": min(self._slices[-1].index, self._last_index)}
 
     async def dry_run(self, is_closed: Callable[[], bool]) -> None:
         """Raises `WrongDirectory` if this release must not replay the log."""
@@ -140,6 +155,7 @@ class ReplayCheck:
                 return await DryRun(self._machine.blank_copy(), recording).first_difference(self._slices)
         except Exception as error:  # only other hashes are evidence against a release
             self._node.log.warning("the dry run failed, so only the node's own replay is checked: %s", text_of(error))
+            self._lacks_dry_run = not isinstance(error, CannotCheck)
             return None
 
     async def _copy_log(self, files: ExitStack) -> Recording:
@@ -174,6 +190,8 @@ class ReplayCheck:
         self._machine.checkpoints = self if self._slices else None
         self._machine.on_digest = self._record
         self._code.on_replay = self._note_replayed
+        self._code.on_poll = self._record_compared_pass
+        self._node.awaits_replay_check = self._lacks_dry_run
 
     def is_checkpoint(self, index: int) -> bool:
         next_index = self._comparison.next_index
@@ -188,15 +206,16 @@ class ReplayCheck:
             self._report_unchecked(restored_index + 1, f"the check failed ({text_of(error)})")
             return
 
-        if difference is not None or self._comparison.next_index is None:
-            self._end_comparison()
         if difference is not None and restored_index == self._restored_index:
             self._judge(difference)
             self.writer.write_soon()
+        if difference is not None or self._comparison.next_index is None:
+            self._end_comparison()
 
     def _end_comparison(self) -> None:
         self._comparison.cancel()
         self._machine.checkpoints = None
+        self._node.awaits_replay_check = False
 
     def note_restore(self, index: int) -> None:
         """Called when the engine asks for the restore of a snapshot."""
@@ -222,13 +241,40 @@ class ReplayCheck:
         self._code.set_report(_UNCHECKED_REPORT, text, is_error=False)
 
     def _record(self, cursor: bytes, digest: StateDigest) -> None:
+        if not cursor:
+            self._begin_pass()
+        hashes = self._pending or self._hashes
+
         # The hashes of a mere replay, or of a rewritten state, would count against the release that is right.
         has_own_entries = self._machine.index > max(self._restored_index, self._code.replays_until)
         if not has_own_entries or self._code.has_rewritten_history:
-            self._hashes.abandon_pass()
+            hashes.abandon_pass()
             return
 
         hashed = HashedSlice.of(self._release, self._machine, cursor, digest)
         if hashed is not None:
-            self._hashes.add(replace(hashed, unchecked_until=self._unchecked_until))
+            hashes.add(replace(hashed, unchecked_until=self._unchecked_until))
             self.writer.write_soon()
+
+    def _begin_pass(self) -> None:
+        self._record_compared_pass()
+        if not self._code.may_be_canary():
+            self._pending = None
+        elif self._pending is None:
+            self._pending = StateHashes()
+
+    def _record_compared_pass(self) -> None:
+        """Records the pending pass once it has compared this node, and has not held it back."""
+        if self._pending is None:
+            return
+        try:
+            status = self._node.native.status()
+        except RaftError:  # it has stopped
+            return
+
+        result = status.verification.last
+        if status.canary is not None or result is None or self._node.node_id not in result.compared:
+            return
+        for hashed in self._pending.take_compared_pass(result.started_index, result.finished_index):
+            self._hashes.add(hashed)
+        self.writer.write_soon()

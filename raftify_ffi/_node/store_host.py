@@ -106,6 +106,7 @@ class StoreHost:
             if self.code is not None:
                 settings |= self.code.settings()
                 self.replay = await in_thread(partial(ReplayCheck, self._node, self.machine, self.code))
+                settings |= self.replay.settings()
         return settings
 
     async def _open_durable_store(self, directory: Path) -> int:

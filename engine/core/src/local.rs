@@ -56,6 +56,11 @@ impl Local {
         self.identity.releases.is_invalid()
     }
 
+    /// The state before this index is neither served nor stored (S47, checked replay).
+    pub(crate) fn replay_check_index(&self, last_index: u64) -> u64 {
+        self.config.code_checked_at.min(last_index)
+    }
+
     /// The origin of an entry for this node's request. `u64::MAX` stands for no request.
     pub(crate) fn origin(&self, sequence: u64) -> Origin {
         Origin { node: self.id, start: self.start, sequence }

@@ -6,7 +6,7 @@ from ..machine.queries import answer_local_query
 from ..releases.cluster_check import ClusterView, Outcome
 from ..releases.comparison import Comparison, unused_upgrade
 from ..releases.dry_run import DryRun
-from ..releases.hash_comparison import HashComparison, ReplayDifference
+from ..releases.hash_comparison import CannotCheck, HashComparison, ReplayDifference
 from ..releases.hashing.fingerprint import fingerprint_of
 from ..releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict, listed_commands
 from ..releases.record import Record, read_record, record_archived_code, record_recovered_code
@@ -26,6 +26,7 @@ __all__ = [
     "TIME_SHARE",
     "Action",
     "Announcement",
+    "CannotCheck",
     "Change",
     "ClusterView",
     "Comparison",

@@ -138,6 +138,14 @@ class StateHashes:
     def passes(self) -> list[list[HashedSlice]]:
         return [slices for slices in (self._complete, self._running) if slices]
 
+    def take_compared_pass(self, started_index: int, finished_index: int) -> list[HashedSlice]:
+        """Removes and returns the complete pass, if the comparison between these indexes has covered its states."""
+        slices = self._complete
+        if not slices or slices[0].index > started_index or slices[-1].index > finished_index:
+            return []
+        self._complete = []
+        return slices
+
     def rewrite_file(self) -> None:
         """Makes the next update replace the file. This must follow a failed write."""
         self._is_file_intact = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -13,6 +13,7 @@ import pytest
 
 from raftify_ffi import MembershipError, NotLeader, RaftServiceClient
 from raftify_ffi._ffi.offline import inspect
+from raftify_ffi._replicated.releases.state_hashes import StateHashes
 from support.harness import LoopCluster
 from support.polling import TIMEOUT, until
 from support.replicated.releases import Load
@@ -44,10 +45,12 @@ LYING_MARKER = SECOND | {"+= sum": "+= 2 + sum", "@command": "@command(changed=2
 class Rollout(LoopCluster[Any]):
     """Node 1 is upgraded first."""
 
-    def __init__(self, old: Any, directory: Path) -> None:
+    def __init__(self, old: Any, directory: Path, verify_interval: float) -> None:
         self.old = old
         self._next = old
-        super().__init__(lambda: self._next.Billing(), directory, changed_code="refuse", verify_interval=0.05)
+        super().__init__(
+            lambda: self._next.Billing(), directory, changed_code="refuse", verify_interval=verify_interval
+        )
 
     async def deploy(self, node_id: int, release: Any, **settings: Any) -> None:
         if self[node_id].is_running:
@@ -75,6 +78,15 @@ class Rollout(LoopCluster[Any]):
         await until(self.is_marked)
         return str(self[1].status.error)
 
+    async def verify_until(self, condition: Callable[[], object]) -> None:
+        """A pass may leave out a node that answers late."""
+
+        async def holds() -> bool:
+            await self[2].raft.verify()
+            return bool(condition())
+
+        await until(holds)
+
     def is_marked(self) -> bool:
         return bool(inspect(Path(self._log_dir(1), "node-1"), limit=0)["is_state_invalid"])
 
@@ -83,8 +95,8 @@ class Rollout(LoopCluster[Any]):
 
 
 @asynccontextmanager
-async def started(load: Load, tmp_path: Path) -> AsyncIterator[Rollout]:
-    rollout = Rollout(load(PROGRAM), tmp_path)
+async def started(load: Load, tmp_path: Path, verify_interval: float = 0.05) -> AsyncIterator[Rollout]:
+    rollout = Rollout(load(PROGRAM), tmp_path, verify_interval)
     async with rollout:
         await rollout.bill()
         await compare_all(rollout)
@@ -146,6 +158,37 @@ async def test_a_corrected_release_heals_a_canary_that_has_crashed(
         await compare_all(cluster)
 
 
+async def test_a_harmless_release_heals_a_difference_that_was_not_found_before_it(tmp_path: Path, load: Load) -> None:
+    async with started(load, tmp_path, verify_interval=0) as cluster:
+        await cluster.upgrade(load(PROGRAM, HIDDEN))
+        await cluster.bill()
+        assert await cluster.total(1) == 240
+        await cluster[1].raft.snapshot()
+
+        await cluster.upgrade(load(PROGRAM, HARMLESS))
+        await cluster.transfer(cluster[2])
+        await cluster.verify_until(lambda: cluster[1].status.verification.replaced_states)
+        assert await cluster.total(1) == 238
+
+
+async def test_a_canary_records_only_the_hashes_that_cannot_refuse_its_rollback(tmp_path: Path, load: Load) -> None:
+    def recorded_index() -> int:
+        passes = StateHashes.read(tmp_path / "node-1" / "state-hashes").passes()
+        return passes[-1][-1].index if passes else 0
+
+    async with started(load, tmp_path, verify_interval=0) as cluster:
+        await cluster.upgrade(load(PROGRAM, {"net + 19": "net + (21 if net == 100 else 19)"}))
+        await cluster.transfer(cluster[2])
+        await cluster[2].raft.call(cluster.old.Billing.bill, 1)
+        equal_index = cluster[2].raft.store.raft.index
+        await cluster.verify_until(lambda: recorded_index() == equal_index)
+
+        await cluster.bill()
+        await cluster.verify_until(cluster.is_marked)
+        await cluster[1].stop(settle=False)
+        assert recorded_index() == equal_index
+
+
 async def test_a_repair_heals_a_canary_without_a_restart(tmp_path: Path, load: Load) -> None:
     async with started(load, tmp_path) as cluster:
         await cluster.upgrade(load(PROGRAM, HIDDEN))
@@ -179,21 +222,13 @@ async def test_the_cli_explains_a_canary_and_can_keep_its_state(tmp_path: Path, 
 async def test_no_cluster_is_recovered_from_a_wrong_snapshot_until_the_operator_keeps_it(
     tmp_path: Path, load: Load
 ) -> None:
-    async with started(load, tmp_path) as cluster:
+    async with started(load, tmp_path, verify_interval=0) as cluster:
         new = load(PROGRAM, HIDDEN)
-        for node_id in (2, 3):
-            await cluster.deploy(node_id, cluster.old, verify_interval=0)
-            await cluster.wait_settled()
         await cluster.upgrade(new)
         await cluster.bill()
         assert await cluster.total(1) == 240
         await cluster[1].raft.snapshot()
-
-        async def is_held_back() -> bool:
-            await cluster[2].raft.verify()
-            return cluster.is_marked()
-
-        await until(is_held_back)
+        await cluster.verify_until(cluster.is_marked)
 
         await cluster[1].stop(settle=False)
         recover = partial(raftify_cli, tmp_path, "recover", "node-1", f"--peers=1={cluster.addrs[1]}", "--yes")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import re
 import shutil
 import tempfile
@@ -14,7 +15,8 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Closed, DirectoryInUse, Raft, RaftError, WrongDirectory
+from raftify_ffi import Closed, DirectoryInUse, NotLeader, Raft, RaftError, WrongDirectory
+from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.releases.state_hashes import StateHashes
 from support.harness import QUICK_ELECTIONS, LoopCluster, free_addrs, quick_config
@@ -358,6 +360,33 @@ async def test_the_check_needs_room_on_only_one_of_two_disks(
     await on_full_disk.refusal(load(PROGRAM, HIDDEN))
     monkeypatch.setattr(tempfile, "tempdir", str(small_disk))
     await host.refusal(load(PROGRAM, HIDDEN))
+
+
+async def test_without_a_dry_run_a_differing_replay_is_neither_read_nor_stored(
+    load: Load, host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_room(**_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    padded = {"net: int)": "net: int, padding: bytes)"}
+    old = load(PROGRAM, padded)
+    async with host.until_crash(old) as raft:
+        for _ in range(10):  # the replay takes several batches, and a snapshot fits between them
+            await raft.call(old.Billing.bill, 100, bytes(500_000))
+        await raft.verify()
+    snapshot = inspect(host.directory, limit=0)["snapshot"]
+    monkeypatch.setattr(tempfile, "TemporaryFile", no_room)
+
+    with pytest.raises(RaftError, match=DIFFERS):
+        async with host.build(load(PROGRAM, padded, HIDDEN), snapshot_entries=1) as raft:
+            with pytest.raises((NotLeader, Closed, WrongDirectory)):
+                raft.stale_read(lambda state: state.bills)
+            await raft.wait()
+    assert inspect(host.directory, limit=0)["snapshot"] == snapshot
+
+    async with host.until_crash(load(PROGRAM, padded, HARMLESS)) as raft:
+        assert raft.stale_read(lambda state: state.total()) == 10 * 119
+        await raft.snapshot()
 
 
 async def test_a_repair_ends_the_report_and_outdates_the_hashes(load: Load, tmp_path: Path) -> None:

@@ -69,7 +69,9 @@ impl Core {
             },
             Request::Query(query) if query.stale => {
                 let role = role(&self.local, &self.consensus, &self.peers);
-                match check_stale_state(&self.local, role, &self.pipeline, self.roll_calls.commit_index_at_start()) {
+                let check_index = self.local.replay_check_index(self.consensus.last_index());
+                let replay_end = self.roll_calls.commit_index_at_start().max(check_index);
+                match check_stale_state(&self.local, role, &self.pipeline, replay_end) {
                     Ok(()) => self.queries.accept_stale(&self.local, &mut self.requests, token, query, timeout),
                     Err(error) => self.requests.answer(token, Err(error)),
                 }

@@ -279,6 +279,9 @@ impl Snapshots {
             }
             return;
         }
+        if at < local.replay_check_index(consensus.last_index()) {
+            return;
+        }
         if let Some(reason) = &self.disk.no_room {
             for request in self.asked.extract_if(.., |_| self.disk.is_lasting) {
                 requests.complete(request, Err(Error::not_done(ErrorCode::SnapshotFailed, reason.clone())));

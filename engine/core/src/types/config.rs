@@ -278,6 +278,8 @@ settings! {
     /// The last index that different code may have applied. Peers get these entries as a snapshot, if there is
     /// one.
     code_changed_at: u64 = 0, number;
+    /// The last index at which the state machine checks its replay, and may stop the node (S47, checked replay).
+    code_checked_at: u64 = 0, number;
     /// Identifies the application's release, or is 0 (S48, canary).
     code_id: u64 = 0, number;
     /// A sentence that names the edits since the node's previous release, for the error of a canary.
