@@ -67,6 +67,31 @@ fn a_stale_query_waits_for_nothing_but_needs_a_state_that_can_be_trusted() {
 }
 
 #[test]
+fn s47_the_state_is_neither_queried_nor_stored_until_the_replay_is_checked() {
+    let stale = || Request::Query(Query { data: "total".into(), stale: true, ..Query::default() });
+    let mut core = asked_leader();
+    core.submit(1, Request::Propose("x".into()), None);
+    let applies = serve(&mut core).applies;
+    core.local.config.machine_batches = 1;
+    core.submit(INTERNAL_TOKEN, Request::Propose("y".into()), None);
+    serve(&mut core);
+    core.local.config.code_checked_at = core.consensus.last_index();
+
+    core.submit(2, stale(), None);
+    core.submit(4, Request::Snapshot, None);
+    let said = serve(&mut core);
+    assert!(matches!(&said.told[..], [(2, Err(error))] if error.message.contains("still replaying")));
+    assert!(core.snapshots.is_idle());
+
+    core.machine_answer(MachineAnswer::Applied { id: applies[0], outcomes: Vec::new() });
+    let applies = serve(&mut core).applies;
+    assert!(!core.snapshots.is_idle(), "the snapshot follows the last checked command");
+    core.machine_answer(MachineAnswer::Applied { id: applies[0], outcomes: Vec::new() });
+    core.submit(3, stale(), None);
+    assert_eq!(serve(&mut core).queries.len(), 1);
+}
+
+#[test]
 fn a_query_sees_what_was_acknowledged_before_it() {
     let mut core = asked_leader();
     core.submit(1, Request::Propose("x".into()), None);
