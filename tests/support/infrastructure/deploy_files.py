@@ -15,6 +15,7 @@ import pytest
 
 from support.infrastructure.namespaces import Container, Network
 from support.locations import PROGRAMS, ROOT
+from support.plugins.skips import need
 from support.polling import TIMEOUT, eventually
 from support.running.doc_examples import blocks
 from support.running.processes import Process, run_command
@@ -45,6 +46,53 @@ def output(directory: Path, *command: str, **variables: str) -> str:
     done = run_command(command, directory, {**os.environ, **variables}, TIMEOUT)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+class Compose:
+    """Runs the services of a Compose file."""
+
+    def __init__(self, network: Network, directory: Path, **variables: str) -> None:
+        need("docker-compose")
+        self.services = json.loads(output(directory, "docker-compose", "config", "--format=json", **variables))[
+            "services"
+        ]
+        (built,) = [service for service in self.services.values() if "build" in service]
+        assert {service["image"] for service in self.services.values()} == {built["image"]}
+        assert Path(built["build"]["context"], built["build"]["dockerfile"]) == DEPLOY / "Dockerfile"
+        assert built["build"]["target"] == ("django" if built["image"].endswith(":django") else "node")
+        self.containers: dict[str, Container] = {}
+        for name, service in self.services.items():
+            mounts = {
+                volume["target"]: network.directory / volume.get("source", f"tmp-{name}")
+                for volume in service["volumes"]
+            }
+            for mount in mounts.values():
+                mount.mkdir(exist_ok=True)
+            variables = image_variables(service["image"]) | service["environment"]
+            container = Container(
+                network, service.get("hostname", name), variables, mounts, service.get("working_dir", "")
+            )
+            network.publish(name, container.address)
+            self.containers[name] = container
+
+    def command(self, name: str) -> list[str]:
+        entrypoint, command = self.services[name].get("entrypoint"), self.services[name].get("command")
+        return (ENTRYPOINT if entrypoint is None else entrypoint) + (command or CMD)
+
+    def up(self) -> None:
+        """Starts each service after its dependencies, and waits for the health checks."""
+        waiting: dict[str, Any] = dict(self.services)
+        while waiting:
+            names = [name for name, service in waiting.items() if not waiting.keys() & service.get("depends_on", {})]
+            for name in names:
+                if waiting.pop(name)["restart"] == "no":
+                    self.containers[name].output(*self.command(name))
+                else:
+                    self.containers[name].start(self.command(name))
+            for name in names:
+                if check := self.services[name].get("healthcheck", {}).get("test"):
+                    run = self.containers[name].run
+                    eventually(f"{name} is healthy", lambda run=run, check=check: run(*check[1:]).returncode == 0)
 
 
 class Kubernetes:
