@@ -15,6 +15,7 @@ COPY deploy/requirements.txt /tmp/install/
 COPY --from=wheel /wheels /tmp/install/
 RUN pip install --no-cache-dir --only-binary :all: -r /tmp/install/requirements.txt \
  && pip install --no-cache-dir --no-index --find-links /tmp/install raftify_ffi \
+ && rm -r /tmp/install \
  && install -d -o 10001 -g 10001 /data
 USER 10001:10001
 WORKDIR /data
@@ -27,7 +28,8 @@ CMD ["serve"]
 FROM node AS django
 USER root
 COPY deploy/django/requirements.txt /tmp/install/django.txt
-RUN pip install --no-cache-dir --only-binary :all: -r /tmp/install/django.txt
+RUN pip install --no-cache-dir --only-binary :all: -r /tmp/install/django.txt \
+ && rm -r /tmp/install
 USER 10001:10001
 ENV RAFTIFY_SERVE_SQL=true RAFTIFY_SERVE_ON_CONNECT=raftify_ffi.contrib.django.db:add_functions
 
