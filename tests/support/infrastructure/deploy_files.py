@@ -7,7 +7,6 @@ import json
 import os
 import re
 import shutil
-import signal
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +52,7 @@ class Compose:
 
     def __init__(self, network: Network, directory: Path, **variables: str) -> None:
         need("docker-compose")
+        self.network = network
         self.services = json.loads(output(directory, "docker-compose", "config", "--format=json", **variables))[
             "services"
         ]
@@ -68,12 +68,13 @@ class Compose:
             }
             for mount in mounts.values():
                 mount.mkdir(exist_ok=True)
-            variables = image_variables(service["image"]) | service["environment"]
-            container = Container(
-                network, service.get("hostname", name), variables, mounts, service.get("working_dir", "")
-            )
+            container = self.create_container(service.get("hostname", name), service, mounts)
             network.publish(name, container.address)
             self.containers[name] = container
+
+    def create_container(self, name: str, service: dict[str, Any], mounts: dict[str, Path]) -> Container:
+        variables = image_variables(service["image"]) | service["environment"]
+        return Container(self.network, name, variables, mounts, service.get("working_dir", ""))
 
     def command(self, name: str) -> list[str]:
         entrypoint, command = self.services[name].get("entrypoint"), self.services[name].get("command")
@@ -85,10 +86,9 @@ class Compose:
         while waiting:
             names = [name for name, service in waiting.items() if not waiting.keys() & service.get("depends_on", {})]
             for name in names:
+                process = self.containers[name].start(self.command(name))
                 if waiting.pop(name)["restart"] == "no":
-                    self.containers[name].output(*self.command(name))
-                else:
-                    self.containers[name].start(self.command(name))
+                    assert process.wait(3 * TIMEOUT) == 0, process.text()
             for name in names:
                 if check := self.services[name].get("healthcheck", {}).get("test"):
                     run = self.containers[name].run
@@ -103,6 +103,7 @@ class Kubernetes:
         self.overlay = shutil.copytree(DEPLOY, network.directory / "deploy", ignore=shutil.ignore_patterns("tls"))
         self.overlay /= f"kubernetes/{kind}"
         self.pods: dict[str, Container] = {}
+        self._specs: dict[str, dict[str, Any]] = {}
         self.nodes: dict[int, Process] = {}
         self.entrypoint = ENTRYPOINT
         self.kubeconfig: Path | None = None
@@ -125,8 +126,9 @@ class Kubernetes:
     def create_pod(self, name: str, spec: dict[str, Any]) -> tuple[Container, list[str]]:
         """Returns the pod's container, and its command."""
         (container,) = spec["containers"]
+        self._specs[name] = container
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
-        variables, mounts, files = image_variables(container["image"]), {}, {}
+        variables, mounts, files = {}, {}, {}
         for source in container["envFrom"]:
             if not source.get("secretRef", {}).get("optional"):
                 variables |= self.objects["ConfigMap", source["configMapRef"]["name"]]["data"]
@@ -142,12 +144,18 @@ class Kubernetes:
             if "secret" in volume:
                 for key, data in self.objects["Secret", volume["secret"]["secretName"]]["data"].items():
                     files[directory / key] = base64.b64decode(data).decode()
-        self.pods[name] = pod = Container(self.network, name, variables, mounts, workdir=_STAGES["node"]["WORKDIR"])
+        self.pods[name] = pod = self.create_container(name, spec, variables, mounts)
         (self.network.directory / f"exec-{name}").write_text(pod.shell_command())
         for path, text in files.items():
             path.write_text(pod.translate(text))
         command = container.get("command", self.entrypoint) + container.get("args", [])
         return pod, [re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], word) for word in command]
+
+    def create_container(
+        self, name: str, spec: dict[str, Any], variables: dict[str, str], mounts: dict[str, Path]
+    ) -> Container:
+        variables = image_variables(spec["containers"][0]["image"]) | variables
+        return Container(self.network, name, variables, mounts, _STAGES["node"]["WORKDIR"])
 
     def start(self, number: int) -> None:
         pod, command = self.create_pod(f"raftify-{number}", self.template)
@@ -162,15 +170,16 @@ class Kubernetes:
         self.network.publish(f"raftify-{number}.{domain}", self.pods[f"raftify-{number}"].address)
 
     def stop(self, number: int) -> None:
-        self.nodes[number].interrupt(signal.SIGTERM)
+        self.pods[f"raftify-{number}"].terminate(self.nodes[number])
         assert self.nodes[number].wait(self.template["terminationGracePeriodSeconds"]) == 0
         self.pods[f"raftify-{number}"].remove()
 
     def passes(self, number: int | str, probe: str) -> bool:
-        (container,), pod = self.template["containers"], self.pods[f"raftify-{number}"]
+        name = f"raftify-{number}"
+        container = self._specs[name]
         request = container[probe]["httpGet"]
         (port,) = [one["containerPort"] for one in container["ports"] if one["name"] == request["port"]]
-        return pod.run("curl", "-fs", "--noproxy", "*", f"http://{pod.address}:{port}{request['path']}").returncode == 0
+        return self.pods[name].answers(port, request["path"])
 
     def wait_for(self, probe: str, *numbers: int | str) -> None:
         for number in numbers:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import signal
 import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
@@ -90,6 +91,19 @@ class Container:
         self._network.enter_context(process)
         self._network.callback(process.kill_group)
         return process
+
+    def terminate(self, process: Process) -> None:
+        """Sends SIGTERM to a command that `start` has started."""
+        process.interrupt(signal.SIGTERM)
+
+    def run_outside(self, *command: str) -> subprocess.CompletedProcess[str]:
+        """Runs a program of this machine, and shares only the container's network with it."""
+        enter = ["nsenter", f"--target={self._holder.pid}", "--net"]
+        return run_command([*enter, *command], self._network.directory)
+
+    def answers(self, port: int, path: str) -> bool:
+        url = f"http://{self.address}:{port}{path}"
+        return self.run_outside("curl", "-fs", "--noproxy", "*", url).returncode == 0
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
         return run_command([*self._prefix(), *map(self.translate, command)], self._network.directory, timeout=TIMEOUT)
