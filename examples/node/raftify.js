@@ -24,6 +24,7 @@ const DEFAULT = -2; // RAFTIFY_TIMEOUT_DEFAULT
 const [EVENT, ENTRY] = [64, 48]; // sizes of raftify_event and raftify_entry on 64-bit systems
 const CAPACITY = 256; // maximum events per drain; other event loop tasks run between drains
 const PIECE = 1 << 20; // chunk size for reading a snapshot, in bytes
+const WAIT_TIMEOUT = 500; // limits one wait for the queue, because process.exit() waits for its thread
 const WAITER_START_TIMEOUT = 10_000; // how long the import waits for the helper thread, in milliseconds
 const ENDED = '{"code":-24,"name":"Closed","message":"the node was closed","committed":false,"retryable":true}';
 
@@ -50,6 +51,7 @@ const c = Object.fromEntries(
     'int32_t raftify_runtime_new(_Out_ void **out, _Out_ void **error)',
     'int32_t raftify_runtime_free(void *runtime)',
     'int32_t raftify_queue_new(int32_t kind, void *, void *, void *, _Out_ void **out, _Out_ void **error)',
+    'int32_t raftify_queue_wait(void *queue, int64_t timeout)',
     'size_t raftify_queue_drain(void *queue, void *out, size_t capacity)',
     'int32_t raftify_node_start(void *runtime, void *queue, void *config, uint64_t id, const char *addr, size_t,' +
       'raftify_peer *peers, size_t, int32_t given, void *machine, _Out_ void **out, _Out_ void **error)',
@@ -339,17 +341,16 @@ export class Node {
 
 /** A client that connects to a cluster without joining it. It finds the leader and follows leader changes. */
 export class Client {
-  /**
-   * @type {Promise<unknown>} The latest call that frees a client. It can wait for the cluster to close a session, so
-   *   these calls take turns on one thread of the pool.
-   */
-  static #freeing = Promise.resolve();
+  // Freeing a client waits up to 300 ms for the cluster to close its session, so it must not take the whole pool.
+  static #withSession = limitPoolCalls(2);
+  static #withoutSession = limitPoolCalls(1);
 
   /** @type {unknown} The native handle, or null once the client is closed. */
   #client;
   /** @type {Map<number, { resolve: (event: Event) => void, reject: (error: unknown) => void }>} by token */
   #pending = new Map();
   #lastToken = 0;
+  #hasSession;
   #ended;
   /** @type {Promise<void> | undefined} */
   #closing;
@@ -372,6 +373,7 @@ export class Client {
       c.raftify_config_free(config);
     }
     this.#client = client[0];
+    this.#hasSession = String(settings.session ?? false) !== 'false';
     this.#ended = this.#run(queue.subscribe(c.raftify_client_number(this.#client)));
   }
 
@@ -401,9 +403,8 @@ export class Client {
     this.#client = null;
     for (const token of this.#pending.keys()) c.raftify_client_withdraw(client, token, null);
 
-    const free = () => inPool(c.raftify_client_free, client);
-    Client.#freeing = Client.#freeing.then(free, free);
-    await Client.#freeing;
+    const inTurn = this.#hasSession ? Client.#withSession : Client.#withoutSession;
+    await inTurn(c.raftify_client_free, client);
     await this.#ended;
     await ClientRuntime.release();
   }
@@ -449,25 +450,46 @@ class ClientRuntime {
   }
 }
 
+const [STARTING, READY, FAILED] = [0, 1, 2]; // the states of the helper thread
+
 /**
- * The helper thread's program: for each message, it waits for an event, and replies. The wait has a timeout, because
- * process.exit() waits for this thread.
+ * The helper thread's program: for each message, it waits for an event, and replies.
  *
  * Waiting on libuv's pool would delay the file and DNS calls of the whole process, which has only four such threads.
  * koffi.node.poll needs no thread, but crashes the process if a worker that uses it is terminated.
  */
 const WAITER = `
   const { parentPort, workerData } = require('node:worker_threads');
-  const { url, library, queue, started } = workerData;
+  const { url, library, queue, state } = workerData;
   try {
     const koffi = require('node:module').createRequire(url)('koffi');
     const wait = koffi.load(library).func('int32_t raftify_queue_wait(void *queue, int64_t timeout)');
-    parentPort.on('message', () => parentPort.postMessage(wait(queue, 500)));
-  } finally {
-    Atomics.store(started, 0, 1);
-    Atomics.notify(started, 0);
+    parentPort.on('message', () => parentPort.postMessage(wait(queue, ${WAIT_TIMEOUT})));
+    Atomics.store(state, 0, ${READY});
+  } catch {
+    Atomics.store(state, 0, ${FAILED});
   }
+  Atomics.notify(state, 0);
 `;
+
+/** Returns the helper thread, or null if it cannot start, as without --allow-worker. @param {unknown} queue */
+function startWaiter(queue) {
+  // It inherits neither the application's preloaded modules nor its standard streams.
+  const isolation = { execArgv: [], env: {}, stdout: true, stderr: true };
+  const state = new Int32Array(new SharedArrayBuffer(4));
+  let waiter;
+  try {
+    const url = import.meta.url ?? __filename; // a CommonJS bundle has no import.meta
+    waiter = new Worker(WAITER, { eval: true, workerData: { url, library: LIBRARY, queue, state }, ...isolation });
+  } catch {
+    return null;
+  }
+  waiter.unref();
+
+  // koffi aborts the process if a thread is stopped while loading it, so the application must not exit before then.
+  Atomics.wait(state, 0, STARTING, WAITER_START_TIMEOUT);
+  return Atomics.load(state, 0) === READY ? waiter : null;
+}
 
 /** The event queue of this thread. It keeps the thread alive only while a node or client is open. */
 class SharedQueue {
@@ -486,17 +508,10 @@ class SharedQueue {
     call(c.raftify_queue_new, 0, null, null, null, handle);
     this.handle = handle[0];
 
-    // The helper inherits neither the application's preloaded modules nor its standard streams.
-    const isolation = { execArgv: [], env: {}, stdout: true, stderr: true };
-    const started = new Int32Array(new SharedArrayBuffer(4));
-    const workerData = { url: import.meta.url, library: LIBRARY, queue: this.handle, started };
-    this.#waiter = new Worker(WAITER, { eval: true, workerData, ...isolation });
+    this.#waiter = startWaiter(this.handle);
     // A port delivers many messages in a row. The immediate lets timers and I/O run between two drains.
-    this.#waiter.on('message', () => setImmediate(() => this.#drain()));
-    this.#waiter.unref();
-
-    // koffi aborts the process if a thread is stopped while loading it, so the application must not exit before then.
-    Atomics.wait(started, 0, 0, WAITER_START_TIMEOUT);
+    this.#waiter?.on('message', () => setImmediate(() => this.#drain()));
+    this.#waiter?.unref();
   }
 
   /** Returns an inbox for the events of a node or client, up to its CLOSED. @param {number} source */
@@ -525,6 +540,10 @@ class SharedQueue {
   #wait() {
     if (this.#isWaiting) return;
     this.#isWaiting = true;
+    if (this.#waiter === null) {
+      inPool(c.raftify_queue_wait, this.handle, WAIT_TIMEOUT).then(() => this.#drain());
+      return;
+    }
     this.#waiter.ref();
     this.#waiter.postMessage(null);
   }
@@ -535,7 +554,7 @@ class SharedQueue {
     for (let i = 0; i < count; i++) this.#deliver(eventAt(this.#buffer, i * EVENT));
 
     if (this.#inboxes.size > 0) this.#wait();
-    else this.#waiter.unref();
+    else this.#waiter?.unref();
   }
 
   /** @param {Event} event */
@@ -631,6 +650,17 @@ function inPool(f, ...args) {
       else resolve(status);
     });
   });
+}
+
+/** Returns an `inPool` whose calls take turns on this many threads. @param {number} threads @returns {typeof inPool} */
+function limitPoolCalls(threads) {
+  const latest = Array(threads).fill(Promise.resolve());
+  return (f, ...args) => {
+    const run = () => inPool(f, ...args);
+    const result = latest.shift().then(run, run);
+    latest.push(result);
+    return result;
+  };
 }
 
 function load() {

@@ -47,6 +47,8 @@ export function decodeResult(bytes) {
 /** Formats a decoded result. @param {any} value @returns {string} */
 export function formatJson(value) {
   if (typeof value === 'bigint') return String(value);
+  if (typeof value === 'number' && !Number.isFinite(value)) return `"${value}"`;
+  if (Object.is(value, -0)) return '-0.0';
   if (value instanceof ExtData) return JSON.stringify(isoTime(value));
   if (Array.isArray(value)) return `[${value.map(formatJson).join(',')}]`;
   if (!isPlainObject(value)) return JSON.stringify(value);
@@ -109,10 +111,18 @@ function encodeNumeral(text, type) {
     return Number.isSafeInteger(Number(integer)) ? encode(Number(integer)) : encode(integer, { useBigInt64: true });
   }
 
-  const isExactFloat = allows(type, 'float') && String(Number(text)) === text;
-  if (allows(type, 'Decimal') && !isExactFloat) return encode(text);
-  if (isInt) throw new Error(`${text} is not an integer from -2^63 to 2^64 - 1; pass one, or declare a Decimal`);
+  if (!(allows(type, 'float') && isExactFloat(text))) {
+    if (allows(type, 'Decimal')) return encode(text);
+    if (isInt) throw new Error(`${text} is not an integer from -2^63 to 2^64 - 1; pass one, or declare a Decimal`);
+  }
   return encode(Number(text), { forceIntegerToFloat: true });
+}
+
+/** Whether a float keeps all digits of this number. @param {string} text */
+function isExactFloat(text) {
+  const float = Number(text);
+  if (!Number.isFinite(float)) return false;
+  return INTEGER.test(text) ? BigInt(float) === BigInt(text) : String(float) === text;
 }
 
 /** Returns the value of "30", "30.0" or "3e1", or null unless it is a 64-bit integer. @param {string} text */

@@ -28,6 +28,7 @@ type ClientConfig struct {
 // failover. It is safe for concurrent use, and a waiting call occupies no thread.
 //
 // A call ends at its context's deadline, or after the setting request_timeout if it has none.
+// If you set leader_timeout, it can end earlier.
 // Cancelling the context stops the retries, but a command that was sent may still be applied.
 //
 // Every error of a call is an *Error, whose Committed field tells the outcome. If the context ended

@@ -23,8 +23,10 @@ type Error struct {
 	Code    int
 	Message string
 	// Committed is true if the command was committed, false if it never will be, and nil if the outcome is unknown.
+	// A command that the state machine rejected ("ApplyFailed") is committed too.
 	Committed *bool
 	// Retryable reports whether a retry is safe and may succeed: the request was definitely not executed.
+	// The retry needs an open client or node, and a context that has not ended.
 	Retryable bool
 	// JSON holds all fields of the error on one line. See raftify_error_json for the keys.
 	JSON string `json:"-"`

@@ -65,7 +65,7 @@ const scenarios = {
   },
 
   async hundreds_of_clients_close_during_their_calls() {
-    const clients = Array.from({ length: 300 }, () => new Client(addrs[0], patient));
+    const clients = Array.from({ length: 300 }, (_, i) => new Client(addrs[0], { ...patient, session: i % 2 === 0 }));
     const closed = { code: 'Closed', committed: false };
     const calls = clients.map((client) => assert.rejects(echo(client, 'x'), closed));
     await Promise.all([...calls, closeAll(clients), closeAll(clients)]);

@@ -53,6 +53,21 @@ def test_the_scenario_passes_and_the_process_exits(program: Program, tmp_path: P
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.parametrize("url", ["undefined", "'file:///elsewhere/bundle.js'"])
+def test_calls_work_if_the_helper_thread_cannot_start(program: Program, tmp_path: Path, url: str) -> None:
+    """A bundler replaces `import.meta.url`, with which the helper finds koffi."""
+    folder = Path(program.command[1]).parent
+    for name in ("node_modules", "package.json"):
+        (tmp_path / name).symlink_to(folder / name)
+    source = (folder / "raftify.js").read_text()
+    (tmp_path / "raftify.js").write_text(source.replace("import.meta.url", url))
+
+    path = shutil.copy(PROGRAMS / "shared_queue.mjs", tmp_path)
+    command = ["node", path, "failed_starts_leave_nothing_open", *free_addrs(1)]
+    done = run_command(command, tmp_path, {**os.environ, **program.environment})
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 @pytest.fixture(scope="module")
 def call(program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Call]:
     def run(*arguments: str) -> tuple[int, str]:
@@ -79,6 +94,8 @@ def call(program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator
         ("tuples", f"[[1.50,1.50],[1,2,{LONG}]]", f'[["1.50",1.5],["1","2","{LONG}"]]'),
         ("payments", PAYMENTS % LONG, PAYMENTS % f'"{LONG}"'),
         ("anything", NESTED, NESTED),
+        ("anything", f"[{10**20},-0.0]", f"[{10**20},-0.0]"),
+        ("tuples", "[[1,-1e999],[]]", '[["1","-Infinity"],[]]'),
     ],
     ids=lambda text: text[:12].strip('[{"'),
 )
