@@ -68,6 +68,13 @@ class ConvertedTable(Base, name="Hotel", version=2, before=InTable):
     bookings: Table[int, LongerBooking]
 
 
+class AssignedTable(Base, name="Hotel", version=2, before=InTable):
+    bookings: Table[int, LongerBooking]
+
+    def upgrade(self, old: InTable) -> None:
+        self.bookings = old.bookings
+
+
 class ConvertedDict(Base, name="Hotel", version=2, before=InDict):
     bookings: dict[int, LongerBooking]
 
@@ -84,6 +91,7 @@ CASES = {
     "widen-table": (InTable, WidenedTable),
     "small-hook": (InDict, WithHook),
     "convert-table": (InTable, ConvertedTable),
+    "assign-table": (InTable, AssignedTable),
     "convert-dict": (InDict, ConvertedDict),
 }
 
