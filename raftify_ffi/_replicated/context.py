@@ -133,8 +133,8 @@ class _Running(threading.local):
     on_access: Callable[[Any, str], None] | None = None
     #: The version that is being activated, from `KEPT_ROWS_FORMAT` on.
     keeps_rows_in: int | None = None
-    #: In an activation's method, this lets the event loop run if that is due (`machine/method_thread.py`).
-    pause: Callable[[], None] | None = None
+    #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
+    assigned_tables: Any = None
 
 
 RUNNING: Final = _Running()

@@ -58,8 +58,8 @@ INACTIVE_ROW_FIELD_FORMAT: Final = 7
 TOUCHED_FIELDS_FORMAT: Final = 7
 #: An activation keeps the rows of a table whose new type has the same encoding.
 KEPT_ROWS_FORMAT: Final = 7
-#: `upgrade` and `on_activation` may run on another thread than the event loop's.
-METHOD_THREAD_FORMAT: Final = 7
+#: A table that an activation's method assigns is converted after the method, unless that uses it.
+ASSIGNED_TABLE_FORMAT: Final = 7
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, Final
 
-from ..context import RUNNING
-
-T = TypeVar("T")
 Convert = Callable[[Any], Any]
 #: Yields between short steps, and returns a result.
 Steps = Generator[None, None, Any]
@@ -30,18 +27,6 @@ class Stepwise:
                 next(steps)
         except StopIteration as end:
             return end.value
-
-
-def with_pauses(items: Iterable[T]) -> Iterable[T]:
-    """Lets the event loop run between the items, if an activation's method is the caller."""
-    return items if RUNNING.pause is None else _pausing(items)
-
-
-def _pausing(items: Iterable[T]) -> Iterator[T]:
-    for item in items:
-        yield item
-        if (pause := RUNNING.pause) is not None:  # an iterator may outlive the method
-            pause()
 
 
 def converted(convert: Convert, value: Any) -> Steps:

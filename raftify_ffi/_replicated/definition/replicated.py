@@ -297,7 +297,9 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
             text = message_in(part.raft._format, text, kind=type(part).__name__, name=name)
             # The outcome of a command must have the same text in every release.
             raise AttributeError(f"{text}. {NOT_STATE_ADVICE}" if type(part.raft) is MomentAlone else text)
-        if name in layout.tables:
+        if name in layout.tables and RUNNING.assigned_tables is not None:
+            value = RUNNING.assigned_tables.value_for(part, name, layout.tables[name], value)
+        elif name in layout.tables:
             old = None if is_lost(part.raft, ORDERED_TABLE_FORMAT) else attributes.get(name)
             value = layout.tables[name].replacement(old, value)
     object.__setattr__(part, name, value)

@@ -4,7 +4,7 @@
 - `queries.py`: answering queries. `watch_index.py`: the results that a command may have changed.
 - `verdicts.py`: which calls the leader accepts. `view.py`: the machine, for queries and verdicts.
 - `activation.py`: switching to the next version. `next_state.py`: building its state.
-- `slices.py` and `method_thread.py`: sharing the event loop meanwhile.
+- `slices.py` and `assigned_tables.py`: sharing the event loop meanwhile.
 - `inactive_fields.py`: added fields before their version is active.
 - `row_defaults.py`: the defaults of a table's older rows.
 - `code_checks.py`: the hooks through which a node checks for changed code.

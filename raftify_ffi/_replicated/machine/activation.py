@@ -8,14 +8,12 @@ state's head records its actual version, which is still the old one if the upgra
 from __future__ import annotations
 
 import asyncio
-import copy
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
 from ..._apply.faults import LocalFault, is_node_fault
-from ..._ffi.logs import raft_log
 from ..._util.allocator import reserve
 from ..._util.collector import untracked_chunks
 from ..codec.stepwise import Steps
@@ -25,14 +23,13 @@ from ..definition.hashes import undecorated_by_hash
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import Replicated
 from ..definition.upgrades import has_upgrade
-from ..formats import CARRY_OVER_FORMAT, METHOD_THREAD_FORMAT, TOUCHED_FIELDS_FORMAT
+from ..formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
 from ..size.estimate import StateSize
 from ..snapshot.read_back import ReadBack
 from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
 from .code_checks import CodeChecks
-from .method_thread import NeedsLoopThread, allows_method_thread
 from .next_state import NextState, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
 from .slices import SlicedWork, Slices
@@ -153,24 +150,13 @@ class Activation:
         machine.code_checks.record_activation(new.version, index, has_failed=False)
 
     async def _upgrade_to(self, new: Interface) -> None:
-        if new.format >= METHOD_THREAD_FORMAT and allows_method_thread():
-            random = copy.deepcopy(self._moment._random)
-            try:
-                return await self._attempt(new, uses_thread=True)
-            except NeedsLoopThread as reason:
-                text = "activating version %d again on the event loop's thread: %s"
-                raft_log.warning(text, new.version, str(reason))
-                self._moment._random = random
-        await self._attempt(new, uses_thread=False)
-
-    async def _attempt(self, new: Interface, *, uses_thread: bool) -> None:
         machine = self._machine
         old = machine.interface
         recorded = machine.versions.row_defaults
         log = UndoLog(machine.state) if await self._is_undone_on_failure(new) else None
 
         try:
-            replaced = await self._run(SlicedWork(self._switch_or_undo(new, log, uses_thread)))
+            replaced = await self._run(SlicedWork(self._switch_or_undo(new, log)))
         except Exception as error:
             if log is not None and not is_node_fault(error):
                 await Slices().run(log.discard())
@@ -197,7 +183,7 @@ class Activation:
     def _before_method(self) -> None:
         self._may_be_partial = True
 
-    async def _switch_or_undo(self, new: Interface, log: UndoLog | None, uses_thread: bool) -> Any:
+    async def _switch_or_undo(self, new: Interface, log: UndoLog | None) -> Any:
         """Leaves a whole state of either version. Returns the items that are left to be freed."""
         machine = self._machine
         state = machine.object_for(new)
@@ -211,7 +197,6 @@ class Activation:
                     machine.versions,
                     self._moment,
                     log,
-                    uses_thread=uses_thread,
                     before_method=self._before_method,
                 ).build(state)
         except Exception as error:

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import inspect
+import sys
 import threading
-from collections.abc import Iterator
+import types
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from itertools import chain
 from typing import Any, Final
 
-from ..._util.collector import without_collections
-from ..codec.stepwise import with_pauses
-from ..context import RESERVED_ATTRIBUTE, RUNNING, attributes_of
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
 from ..definition.interface import Interface
-from ..definition.replicated import Replicated, layout_of, reports_assignments
+from ..definition.methods import Method
+from ..definition.replicated import Replicated, reports_assignments
+from .assigned_tables import AssignedTables
 from .undo_log import UndoLog
 
 #: These hand out all attributes of an object.
 _WHOLE_OBJECT: Final = frozenset(("__dict__", "__getstate__", "__reduce__", "__reduce_ex__"))
+#: Code that names one of these may reach attributes that it does not name.
+_REFLECTION: Final = _WHOLE_OBJECT.union(
+    ("vars", "getattr", "hasattr", "setattr", "__getattribute__", "attrgetter", "methodcaller", "getmembers", "eval")
+)
 
 _lock: Final = threading.Lock()
 #: The activations in this process that are observing.
@@ -28,13 +34,17 @@ def _observed_attribute(owner: Replicated, name: str) -> Any:
         return attributes_of(owner)[name]  # the property would use `__dict__`
     if (on_access := RUNNING.on_access) is not None:
         on_access(owner, name)
+    elif not RUNNING.asks:
+        for observer in tuple(_observers):
+            observer.on_access_from_other_thread(owner, name)
     return super(Replicated, owner).__getattribute__(name)
 
 
 class FieldAccess:
     """Saves each attribute in the undo log before the application gets its value."""
 
-    def __init__(self, old: Interface, new: Interface, log: UndoLog | None) -> None:
+    def __init__(self, old: Interface, new: Interface, moment: Moment, log: UndoLog | None) -> None:
+        self._moment = moment
         self._log = log
         self._owners = [*old.owners(), *new.owners()]
         #: The attributes of both versions and of their parts.
@@ -42,6 +52,11 @@ class FieldAccess:
         #: The names that were used and saved, in any object, and the names that were only assigned.
         self.touched: set[str] = set()
         self.assigned: set[str] = set()
+        self.tables = AssignedTables()
+        #: Whether a method is running, rather than the library. Its worker threads share the lock.
+        self._is_in_method = False
+        self._thread_lock = threading.RLock()
+        self._drafts: Any = None
 
     @property
     def is_observable(self) -> bool:
@@ -68,27 +83,111 @@ class FieldAccess:
                 if not _observers:
                     del Replicated.__getattribute__
 
-    def on_access(self, owner: Replicated, name: str) -> None:
-        if name in self.touched:
+    def call(self, method: Callable[..., None], *arguments: Any) -> None:
+        """Calls a method of the application, within `observing`."""
+        self._drafts = RUNNING.drafts
+        self._is_in_method = True
+        RUNNING.on_access = self._on_access
+        try:
+            method(*arguments)
+        finally:
+            RUNNING.on_access = None
+            with self._thread_lock:
+                self._is_in_method = False
+
+    def on_access_from_other_thread(self, owner: Replicated, name: str) -> None:
+        """That thread may work for the method. If it does not, a field is saved and checked needlessly."""
+        moment = attributes_of(owner).get(RESERVED_ATTRIBUTE)
+        if moment is self._moment or type(moment) is MomentAlone:
+            self._on_access(owner, name)
+
+    def _on_access(self, owner: Replicated, name: str) -> None:
+        if name in self.touched and not self.tables.pending:
             return
         if name in self.names:
-            self._touch_now({name})
-        elif name in _WHOLE_OBJECT:
-            self._touch_now(self.names & layout_of(type(owner)).attributes)
+            self._prepare(owner, {name})
+        elif name in _WHOLE_OBJECT and (layouts := type(owner).__raftify__.layouts):
+            self._prepare(owner, self.names & layouts[0].attributes)
 
-    def _touch_now(self, names: set[str]) -> None:
-        if names <= self.touched:
-            return
-        drafts = RUNNING.drafts
-        RUNNING.drafts = RUNNING.on_access = None
-        try:
-            # An abandoned method raises at the first pause, and so never gets a half-saved value.
-            for _ in with_pauses(chain([None], without_collections(self.touch(names)))):
-                pass
-        finally:
-            RUNNING.drafts, RUNNING.on_access = drafts, self.on_access
+    def _prepare(self, owner: Replicated, names: set[str]) -> None:
+        """Does at once what must precede a use of these attributes."""
+        with self._thread_lock:
+            if not self._is_in_method:
+                return
+            self._is_in_method = False
+            own_drafts = RUNNING.drafts
+            try:
+                RUNNING.drafts = None
+                if not names <= self.touched:
+                    for _ in self.touch(names):
+                        pass
+                RUNNING.drafts = self._drafts  # rows get the same bytes on any thread
+                self.tables.convert_now(owner, names)
+            finally:
+                RUNNING.drafts = own_drafts
+                self._is_in_method = True
 
     def touch(self, names: set[str]) -> Iterator[None]:
         if self._log is not None:
             yield from self._log.save(names)
         self.touched |= names
+
+    def save_ahead(self, function: Callable[..., Any]) -> Iterator[None]:
+        """Saves the attributes that a function mentions, because it cannot pause for that once it
+        runs. This decides only when they are saved, and never affects a result.
+        """
+        if self._log is None:
+            return
+        mentioned = _mentioned_names(function, [cls for _, cls, _ in self._owners])
+        uses_all = not mentioned.isdisjoint(_REFLECTION)
+        yield from self._log.save(self.names if uses_all else self.names & mentioned)
+
+
+def _mentioned_names(function: Callable[..., Any], classes: Iterable[type[Any]]) -> set[str]:
+    """Returns the names in a function, and in the application's functions and methods that it names."""
+    members = [vars(base) for cls in classes for base in cls.__mro__]
+    names: set[str] = set()
+    functions = [inspect.unwrap(function)]
+    for one in functions:  # it grows meanwhile
+        if not inspect.isfunction(one) or _is_from_a_library(one):
+            continue
+        own_names = set(_names_in(one.__code__))
+        names |= own_names
+        for found in _named_functions(own_names, [one.__globals__, *members]):
+            if found not in functions:
+                functions.append(found)
+    return names
+
+
+def _is_from_a_library(function: Callable[..., Any]) -> bool:
+    """Their reflection is rarely about the state."""
+    package = (function.__module__ or "").partition(".")[0]
+    return package == "raftify_ffi" or package in sys.stdlib_module_names
+
+
+def _named_functions(names: set[str], scopes: list[Mapping[str, Any]]) -> Iterator[Any]:
+    """Also looks into the modules and classes that are named."""
+    entered: set[int] = set()
+    for scope in scopes:  # it grows meanwhile
+        for found in [scope[name] for name in names if name in scope]:
+            kind = type(found)
+            if issubclass(kind, Method):
+                yield found.function
+            elif kind is property:
+                yield found.fget
+            elif kind in (staticmethod, classmethod):
+                yield found.__func__
+            elif kind is types.FunctionType:
+                yield found
+            elif kind in (types.ModuleType, type) and id(found) not in entered:
+                entered.add(id(found))
+                scopes.append(vars(found))
+
+
+def _names_in(code: types.CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, str):
+            yield constant
+        elif isinstance(constant, types.CodeType):
+            yield from _names_in(constant)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from operator import itemgetter
 from typing import Any
 
+from ..._apply.faults import is_node_fault
 from ..codec.records import is_only_data
 from ..codec.stepwise import Steps, converted_items
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
@@ -16,6 +17,7 @@ from ..definition.interface import Interface
 from ..definition.layout import Layout
 from ..definition.upgrades import carry_over_of, has_upgrade
 from ..formats import (
+    ASSIGNED_TABLE_FORMAT,
     CARRY_OVER_FORMAT,
     EXTRA_TYPES_UPGRADE_FORMAT,
     KEPT_ROWS_FORMAT,
@@ -30,7 +32,6 @@ from ..versions.class_checks import problems_of_upgrade
 from ..versions.history import Versions
 from .field_access import FieldAccess
 from .inactive_fields import Drafts, guard_fields, reset_added_fields
-from .method_thread import MethodThread
 from .row_defaults import row_defaults
 from .slices import Slices
 from .state_check import changed_fields, check_fields
@@ -51,10 +52,8 @@ class NextState:
         moment: Moment,
         log: UndoLog | None,
         *,
-        uses_thread: bool,
         before_method: Callable[[], None],
     ) -> None:
-        self._uses_thread = uses_thread
         self._before_method = before_method
         self._old = old
         self._new = new
@@ -63,7 +62,8 @@ class NextState:
         self._moment = moment
         self._log = log
         self._slices = Slices()
-        self._access = FieldAccess(old, new, log)
+        self._access = FieldAccess(old, new, moment, log)
+        self._postpones_tables = new.format >= ASSIGNED_TABLE_FORMAT and self._access.is_observable
         self._drafts: Drafts | None = None
         #: What `self.raft.version` shows. `upgrade` runs in the old version, and hooks in the new one.
         self._version = old.version
@@ -82,8 +82,6 @@ class NextState:
         # The values of a lenient version have never had the strict check.
         if new.format < TOUCHED_FIELDS_FORMAT or not versions.strict or not self._access.is_observable:
             await self._slices.run(self._access.touch(self._access.names))
-        elif self._log is not None and not self._uses_thread:
-            await self._slices.run(self._log.save(self._access.names))  # the method cannot pause for it
 
         if state is self._old_state:
             await self._slices.run(new.layout.create_parts(new.version, state), self._in_entry)
@@ -101,44 +99,40 @@ class NextState:
         """Provides the context of a command. Nothing may be awaited in it."""
         moment = self._moment
         moment._entry, moment.version = b"", self._version
-        self._set_thread_context()
+        RUNNING.moment, RUNNING.drafts = moment, self._drafts
+        if self._new.format >= KEPT_ROWS_FORMAT:
+            RUNNING.keeps_rows_in = self._new.version
         try:
             yield
         finally:
             moment._entry, moment.version = None, self._old.version
             RUNNING.moment = RUNNING.drafts = RUNNING.keeps_rows_in = None
 
-    def _set_thread_context(self) -> None:
-        RUNNING.moment, RUNNING.drafts = self._moment, self._drafts
-        if self._new.format >= KEPT_ROWS_FORMAT:
-            RUNNING.keeps_rows_in = self._new.version
-
-    async def _run_methods(self, call_methods: Callable[[], None]) -> None:
-        """Runs a function that calls methods of the application."""
+    async def _run_method(self, method: Callable[..., None], calls: Callable[[], Awaitable[None]]) -> None:
+        """Prepares and completes the calls of one method of the application."""
+        await self._slices.run(self._access.save_ahead(method))
         self._before_method()
-        if not self._uses_thread:
-            with self._in_entry():
-                call_methods()
-            return
+        try:
+            with self._access.observing():
+                await calls()
+        except Exception as error:
+            if not is_node_fault(error):
+                await self._convert_assigned_tables()  # an assignment's error came first
+            raise
+        await self._convert_assigned_tables()
 
-        def on_thread() -> None:
-            self._set_thread_context()
-            call_methods()
-
-        with closing(MethodThread(on_thread, self._slices)) as thread:
-            while not thread.has_ended:
-                with self._in_entry():
-                    thread.run_turn()
-                await self._slices.rest()
+    async def _convert_assigned_tables(self) -> None:
+        await self._slices.run(self._access.tables.convert_all(), self._in_entry)
 
     def _call(self, method: Callable[..., None], owner: Any, *arguments: Any) -> None:
         """Calls a method of the application, and notes which attributes it uses."""
         before = attributes_of(owner).copy()
-        RUNNING.on_access = self._access.on_access
+        if self._postpones_tables:
+            RUNNING.assigned_tables = self._access.tables
         try:
-            method(owner, *arguments)
+            self._access.call(method, owner, *arguments)
         finally:
-            RUNNING.on_access = None
+            RUNNING.assigned_tables = None
 
         after = attributes_of(owner)
         for name in before.keys() | after.keys():
@@ -172,12 +166,14 @@ class NextState:
             for hook in layout.hooks.get(self._version, ()):
                 await self._slices.run(self._access.touch({part.attribute for part in path}))
                 found = await self._slices.run(converted_items(itemgetter(1), owners(state, path)))
+                if any(owner is not None for owner in found):
+                    await self._run_method(hook, partial(self._call_hook, hook, layout, deque(found)))
 
-                waiting = deque(found)
-                with self._access.observing():
-                    while waiting:
-                        await self._run_methods(partial(self._run_slice_of_hooks, hook, layout, waiting))
-                        await self._slices.rest()
+    async def _call_hook(self, hook: Callable[[Any], None], layout: Layout, waiting: deque[Any]) -> None:
+        while waiting:
+            with self._in_entry():
+                self._run_slice_of_hooks(hook, layout, waiting)
+            await self._slices.rest()
 
     def _run_slice_of_hooks(self, hook: Callable[[Any], None], layout: Layout, waiting: deque[Any]) -> None:
         while waiting:
@@ -222,8 +218,13 @@ class NextState:
         replace_attributes(state, attributes)
 
     async def _run_upgrade(self, state: Any) -> None:
-        with self._access.observing():
-            await self._run_methods(partial(self._call, self._new.cls.upgrade, state, self._old_state))
+        upgrade = self._new.cls.upgrade
+
+        async def call() -> None:
+            with self._in_entry():
+                self._call(upgrade, state, self._old_state)
+
+        await self._run_method(upgrade, call)
 
     async def _carry_over(self, state: Any, attributes: dict[str, Any]) -> None:
         new = self._new

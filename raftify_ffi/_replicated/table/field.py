@@ -16,7 +16,7 @@ from ..codec.annotations import analyze_type, kind_at
 from ..codec.compare import field_names
 from ..codec.result_encoder import ResultEncoder
 from ..codec.same_encoding import has_same_encoding
-from ..codec.stepwise import Steps, with_pauses
+from ..codec.stepwise import Steps
 from ..codec.table_types import TableBacked
 from ..codec.values import Codec
 from ..context import RUNNING
@@ -119,13 +119,17 @@ class TableType:
             self._same_encodings[key] = has_same_encoding(old.info, new.info, version)
         return self._same_encodings[key]
 
+    def shares_rows_of(self, other: TableType) -> bool:
+        """Returns whether assigning a table of the other type needs no conversion."""
+        return self.keeps_rows_of(other) or self.reads_values_of(other)
+
     def new(self) -> TableBackedMapping[Any, Any]:
         return self.convert({})
 
     def convert(self, value: Any) -> TableBackedMapping[Any, Any]:
         """Returns the table to store when a value is assigned to the field."""
         table, entries = self._begin_conversion(value)
-        for key, item in with_pauses(entries):
+        for key, item in entries:
             table[key] = item
         return table
 
@@ -146,7 +150,7 @@ class TableType:
             value.declared = self
             return value, ()
         declared = value.declared if isinstance(value, TableBackedMapping) else None
-        if declared and (self.keeps_rows_of(declared) or self.reads_values_of(declared)):
+        if declared and self.shares_rows_of(declared):
             shared: Any = copy.copy(value)
             shared.declared = self.with_row_defaults(declared._recorded)
             return shared, ()
@@ -224,16 +228,6 @@ class TableBackedMapping(TableBacked, MutableMapping[K, V]):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} with {len(self):,} entries>"
-
-    def update(self, entries: Any = (), /, **named: V) -> None:
-        """Sets several entries, like `dict.update`."""
-        if isinstance(entries, Mapping):
-            for key in with_pauses(entries):
-                self[key] = entries[key]
-        else:
-            super().update(entries if hasattr(entries, "keys") else with_pauses(entries))
-        for name, value in named.items():
-            self[typing.cast("K", name)] = value
 
     def clear(self) -> None:
         """Removes all entries."""

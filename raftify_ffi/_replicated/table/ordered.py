@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 from msgspec import msgpack
 
 from ..._capacity.ledger import Account, text_size
-from ..codec.stepwise import with_pauses
 from ..codec.table_types import TableBacked
 from ..formats import ORDERED_TABLE_FORMAT
 from . import field
@@ -167,7 +166,7 @@ class OrderedTable(TableBackedMapping[K, V]):
         """Returns a dict that follows this table, and writes to it."""
         while self._dict is None:
             changes = self._data.write_count
-            unpacked = TableDict(step[:2] for step in with_pauses(self.dict_steps()) if step)
+            unpacked = TableDict(step[:2] for step in self.dict_steps() if step)
             unpacked.table = weakref.ref(self)
             # A query that was abandoned keeps running on its thread while commands change the table.
             if self._data.write_count == changes and self._dict is None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterator, ValuesView
 from typing import Any, TypeVar
 
-from ..codec.stepwise import with_pauses
 from .byte_table import end_of_prefix
 from .field import TableBackedMapping
 
@@ -51,10 +50,10 @@ class Table(TableBackedMapping[K, V]):
         self._data.put(self._key(key), self._type.encode(value))
 
     def __iter__(self) -> Iterator[K]:
-        return (self._type.key.decode(key) for key, _ in with_pauses(self._data.scan()))
+        return (self._type.key.decode(key) for key, _ in self._data.scan())
 
     def __reversed__(self) -> Iterator[K]:
-        return (self._type.key.decode(key) for key, _ in with_pauses(self._data.scan(reverse=True)))
+        return (self._type.key.decode(key) for key, _ in self._data.scan(reverse=True))
 
     def items(self) -> ItemsView[K, V]:
         """Returns a view of the keys and values, in order of key."""
@@ -87,8 +86,7 @@ class Table(TableBackedMapping[K, V]):
                 min((one for one in (high, end_of_prefix(first)) if one is not None), default=None),
             )
         decode_key, decode = declared.key.decode, declared.decode
-        rows = with_pauses(self._data.scan(low, high, reverse))
-        return ((decode_key(key), decode(data)) for key, data in rows)
+        return ((decode_key(key), decode(data)) for key, data in self._data.scan(low, high, reverse))
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._data.scan(start)

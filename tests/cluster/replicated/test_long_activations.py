@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Closed, Raft, RaftError, RaftTimeout, Replicated, command, on_activation, query
-from raftify_ffi._replicated.machine import method_thread, slices
+from raftify_ffi._replicated.machine import slices
 from support.harness import free_addrs, quick_config
 from support.polling import TIMEOUT
 
@@ -57,7 +57,6 @@ class HeldNode:
         self._is_halfway = asyncio.Event()
         self.may_continue = asyncio.Event()
         monkeypatch.setattr(slices, "SLICE_S", 0)
-        monkeypatch.setattr(method_thread, "TURN_TIMEOUT_S", None)
         monkeypatch.setattr(slices.SlicedWork, "_between_slices", self._rest)
 
     async def _rest(self) -> None:

@@ -29,7 +29,7 @@ from support.replicated.requested_format import NEXT, Changes, Plain
 OPTIONAL = (
     "CARRY_OVER_FORMAT",
     "KEPT_ROWS_FORMAT",
-    "METHOD_THREAD_FORMAT",
+    "ASSIGNED_TABLE_FORMAT",
     "TOUCHED_FIELDS_FORMAT",
     "CLASS_DEFAULT_FORMAT",
     "EXTRA_TYPES_UPGRADE_FORMAT",

@@ -147,6 +147,8 @@ CHANGES = [
     "IT.counters.numbers['c'] = 3",
     "IT.alarms.cancel('a'); IT.alarms.set_early('b', 1)",
     "self.data = IT.data",
+    "self.data = IT.data; IT.data.pop(0, None)",
+    "self.data = IT.data; self.texts[0] = repr(vars(self)['data'].get(1))",
 ]
 MISTAKES = [
     *["1 / 0"] * 6,

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import decimal
 import errno
-import itertools
-import sqlite3
 import threading
 import tracemalloc
-from contextlib import closing, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any
 
 import pytest
@@ -18,7 +17,7 @@ from raftify_ffi import Replicated
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.context import RUNNING
 from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT, TOUCHED_FIELDS_FORMAT
-from raftify_ffi._replicated.machine import method_thread, slices
+from raftify_ffi._replicated.machine import slices
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.versions.requested_format import activation_formats
 from support.replicated.generated_activations import outcome_of, program
@@ -69,12 +68,6 @@ async def deployed(module: Any, data: Any, format: int = TOUCHED_FIELDS_FORMAT) 
     replica.state.data = data
     module.made.clear()
     return replica
-
-
-@pytest.fixture(autouse=True)
-def patient_methods(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A pause of the machine must not repeat a method whose calls a test counts."""
-    monkeypatch.setattr(method_thread, "TURN_TIMEOUT_S", None)
 
 
 async def paused_activation(replica: Replica, module: Any, monkeypatch: pytest.MonkeyPatch) -> asyncio.Task[None]:
@@ -220,25 +213,52 @@ async def test_other_tasks_run_during_a_conversion_and_outside_its_context(
     await activation
 
 
-@pytest.mark.parametrize(
-    ("old", "new", "work"),
-    [
-        ("Table[int, Item]", "Table[int, dict[str, str]]", "self.data = old.data"),
-        ("Table[int, Item]", "dict[int, str]", "self.data = {key: row.text for key, row in old.data.items()}"),
-        ("Table[int, Item]", "Table[int, int]", "self.data = dict.fromkeys(range(50), 1)"),
-        ("Table[int, Item]", "Table[int, int]", "self.data.update(dict.fromkeys(range(50), 1))"),
-        ("dict[int, Item]", "dict[int, int]", "getattr(old, 'PINNED'.lower())"),
-    ],
-)
-async def test_other_tasks_run_while_the_library_works_for_a_method(
-    load: Load, monkeypatch: pytest.MonkeyPatch, old: str, new: str, work: str
-) -> None:
-    module = shop(load, old, new, UPGRADE + f"old.data; self.data = {{}}; made.append(1); {work}; made.append(2)")
+async def test_an_assigned_table_is_converted_in_slices(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    method = "rows: Table[int, Counted]\n    " + UPGRADE + "self.rows = old.data; old.data.clear()"
+    module = shop(load, "Table[int, Item]", "Table[int, Item]", method)
+    module.New.__init__ = lambda self: vars(self).update(data={}, pinned=[], rows={})
     replica = await deployed(module, dict.fromkeys(range(50), module.Item("a")))
     activation = await paused_activation(replica, module, monkeypatch)
-    assert (module.made, replica.state.raft._entry) == ([1], None)
+    assert 0 < len(module.made) < 50
     await activation
-    assert module.made == [1, 2]
+    assert replica.state.rows == dict.fromkeys(range(50), module.Counted("a"))
+
+
+@pytest.mark.parametrize("table", ["self.data", "vars(self)['data']", "copy.copy(self).data"])
+async def test_a_method_that_uses_an_assigned_table_gets_converted_rows(load: Load, table: str) -> None:
+    method = UPGRADE + f"import copy; self.data = old.data; made.append({table}[1])"
+    module = shop(load, "Table[int, Item]", "Table[int, dict[str, str]]", method)
+    replica = await deployed(module, {1: module.Item("a")})
+    await replica.upgrade(2)
+    assert module.made == [{"text": "a"}]
+
+
+@pytest.mark.parametrize("then", ["pass", "1 / 0", "self.data = {}"])
+async def test_an_assigned_table_that_does_not_fit_fails_the_activation(load: Load, then: str) -> None:
+    module = shop(load, "Table[int, Item]", "Table[int, int]", UPGRADE + f"self.data = old.data; {then}")
+    replica = await deployed(module, {1: module.Item("a")})
+    with pytest.raises(TypeError, match="must be a valid int"):
+        await replica.upgrade(2)
+    assert replica.state.data == {1: module.Item("a")}
+
+
+@pytest.mark.parametrize("use", ["getattr(self, 'DATA'.lower())", "Helpers.count(self)"])
+async def test_a_field_that_a_method_does_not_name_is_saved_before_it(load: Load, use: str) -> None:
+    helpers = """
+class Helpers:
+    @staticmethod
+    def count(shop): return len(shop.data)
+class Watched(Item):
+    def __getattribute__(self, name):
+        made.append("saved")
+        return super().__getattribute__(name)
+class Shelf("""
+    edits = {"class Shelf(": helpers, "#method": HOOK + f"made.append('called'); {use}; 1 / 0"}
+    module = load(SHOP, edits, dict.fromkeys(("OLD", "NEW"), "dict[int, Item]"))
+    replica = await deployed(module, {1: module.Watched("a")})
+    with pytest.raises(ZeroDivisionError):
+        await replica.upgrade(2)
+    assert module.made[0] == "saved"
 
 
 def test_an_upgrade_that_converts_a_table_requests_the_format_in_which_it_pauses(load: Load) -> None:
@@ -266,87 +286,33 @@ class Base("""
     assert len(replica.state.data[1].rows) == 50
 
 
-async def test_a_cancelled_activation_ends_its_method(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
-    method = HOOK + "import threading; made.append(threading.current_thread()); self.data[1] = 1"
-    module = shop(load, "dict[int, int]", method=method)
-    replica = await deployed(module, {})
-    activation = await paused_activation(replica, module, monkeypatch)
+async def test_a_cancelled_activation_stops_observing(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = shop(load, "dict[int, Shelf]", method=HOOK + "made.append(1)")
+    activation = await paused_activation(await deployed(module, {}), module, monkeypatch)
 
     activation.cancel()
     with pytest.raises(asyncio.CancelledError):
         await activation
-    module.made[0].join()
-    assert replica.state.data == {}
     assert "__getattribute__" not in vars(Replicated)
 
 
-@pytest.mark.parametrize(("format", "is_debug"), [(CARRY_OVER_FORMAT, False), (TOUCHED_FIELDS_FORMAT, True)])
-async def test_a_method_stays_on_the_loops_thread_in_old_formats_and_in_debug_mode(
-    load: Load, format: int, is_debug: bool
-) -> None:
-    module = shop(load, "dict[int, int]", method=HOOK + "import threading; made.append(threading.get_ident())")
-    replica = await deployed(module, {}, format)
-    asyncio.get_running_loop().set_debug(is_debug)
-    await replica.upgrade(2)
-    assert module.made == [threading.get_ident()]
-
-
-async def test_a_method_gives_way_to_a_task_that_needs_its_lock(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(method_thread, "TURN_TIMEOUT_S", 0.05)
-    method = HOOK + "\n        self.total += 1\n        with lock: made.append(1); self.data[1] += 1"
-    module = shop(load, "dict[int, int]", method=method)
-    module.lock = threading.Lock()
-    replica = await deployed(module, {1: 1})
-    activation = await paused_activation(replica, module, monkeypatch)
-    with module.lock:
-        assert module.made
-    await activation
-    assert (replica.state.total, replica.state.data) == (1, {1: 2})
-
-
-@pytest.mark.parametrize("seed", range(2))
-async def test_a_method_that_gives_way_needlessly_has_the_same_outcome(
-    seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    text = program(seed, is_odd=False)
-    expected = await outcome_of(text, TOUCHED_FIELDS_FORMAT)
-
-    monkeypatch.setattr(slices, "SLICE_S", 0)
-    turns = itertools.count()
-    run_turn = method_thread.MethodThread.run_turn
-
-    def run_one_turn_late(thread: method_thread.MethodThread) -> None:
-        if next(turns) != seed % 16:
-            return run_turn(thread)
-        monkeypatch.setattr(method_thread, "TURN_TIMEOUT_S", 0)
-        run_turn(thread)
-        thread._thread.join()
-
-    monkeypatch.setattr(method_thread.MethodThread, "run_turn", run_one_turn_late)
-    assert await outcome_of(text, TOUCHED_FIELDS_FORMAT) == expected
-
-
-async def test_a_method_has_the_nodes_loop_and_decimal_context(load: Load) -> None:
-    method = HOOK + "import asyncio, decimal; made.extend([asyncio.get_running_loop(), decimal.getcontext().prec])"
-    module = shop(load, "dict[int, int]", method=method)
+async def test_a_method_shares_the_thread_and_the_context_of_commands(load: Load) -> None:
+    module = shop(load, "dict[int, int]", method=HOOK + "variable.set(variable.get() + local.number)")
+    module.variable, module.local = ContextVar("variable"), threading.local()
+    module.variable.set(1)
+    module.local.number = 2
     replica = await deployed(module, {})
-    with decimal.localcontext(decimal.Context(prec=5)):
+    await replica.upgrade(2)
+    assert module.variable.get() == 3
+
+
+async def test_what_a_methods_worker_thread_does_is_checked_and_undone(load: Load) -> None:
+    module = shop(load, "dict[int, int]", method=HOOK + "pool.submit(jobs[0], self).result()")
+    module.jobs = [lambda state: state.data.update({1: "one"})]
+    replica = await deployed(module, {1: 1})
+    with ThreadPoolExecutor(1) as module.pool, pytest.raises(TypeError, match="stays active"):
         await replica.upgrade(2)
-    assert module.made == [asyncio.get_running_loop(), 5]
-
-
-@pytest.mark.parametrize("has_threads", [True, False])
-async def test_a_method_that_needs_the_loops_thread_has_the_result_of_one_call(load: Load, has_threads: bool) -> None:
-    module = shop(load, "dict[int, int]", method=HOOK + "self.total += self.raft.random.randrange(9999); db.cursor()")
-    older, newer = await deployed(module, {}, CARRY_OVER_FORMAT), await deployed(module, {})
-    stack_size = threading.stack_size(0 if has_threads else 1 << 60)
-    try:
-        with closing(sqlite3.connect(":memory:")) as module.db:
-            await older.upgrade(2)
-            await newer.upgrade(2)
-    finally:
-        threading.stack_size(stack_size)
-    assert newer.state.total == older.state.total > 0
+    assert replica.state.data == {1: 1}
 
 
 @pytest.mark.parametrize("format", [CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT])

@@ -1,0 +1,61 @@
+"""Postpones converting the tables that an activation's method assigns (S49, activations).
+
+The method cannot pause. So the field holds a copy that shares the source's pages, until the method
+has returned or uses the field again.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple
+
+from ..context import attributes_of
+from ..table.field import TableType
+from ..table.typed import Table
+
+
+class _Assignment(NamedTuple):
+    owner: object
+    name: str
+    declared: TableType
+    rows: Table[Any, Any]
+
+
+class AssignedTables:
+    """The tables that still have the type of their source."""
+
+    def __init__(self) -> None:
+        #: By the id of the owner and the name of the field, in the order of assignment.
+        self.pending: dict[tuple[int, str], _Assignment] = {}
+
+    def value_for(self, owner: object, name: str, declared: TableType, value: Any) -> Any:
+        """Returns what to store for an assignment to a table's field."""
+        source = value.declared if type(value) is Table else None
+        if source is None or declared.cls is not Table or declared.shares_rows_of(source):
+            return declared.replacement(attributes_of(owner).get(name), value)
+
+        rows = copy.copy(value)
+        self.pending[id(owner), name] = _Assignment(owner, name, declared, rows)
+        return rows
+
+    def convert_now(self, owner: object, names: Iterable[str]) -> None:
+        for name in sorted(names):
+            if (id(owner), name) in self.pending:
+                for _ in self._convert(self.pending[id(owner), name]):
+                    pass
+
+    def convert_all(self) -> Iterator[None]:
+        for assignment in list(self.pending.values()):
+            yield from self._convert(assignment)
+            yield
+
+    def _convert(self, assignment: _Assignment) -> Iterator[None]:
+        """After an error it stays pending, so the activation fails even if the method catches that."""
+        owner, name, declared, rows = assignment
+        table = yield from declared.convert_in_steps(rows)
+        del self.pending[id(owner), name]
+
+        attributes = attributes_of(owner)
+        if attributes.get(name) is rows:
+            attributes[name] = table
