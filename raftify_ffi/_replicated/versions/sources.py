@@ -26,7 +26,9 @@ def source_of(file: str, names: dict[str, Any]) -> Source | None:
     if IS_FROZEN and not os.path.isabs(file):  # the result would depend on the working directory
         return None
     linecache.checkcache(file)
-    text = "".join(linecache.getlines(file, names)) if file else ""
+    # linecache needs the globals only for their loader, and Python 3.15 warns if they have none.
+    has_loader = names.get("__loader__") or getattr(names.get("__spec__"), "loader", None)
+    text = "".join(linecache.getlines(file, names if has_loader else None)) if file else ""
     return _parsed(text) if text else None
 
 

@@ -19,7 +19,7 @@ from raftify_ffi._replicated.releases.release import Release
 from raftify_ffi.kit import SharedState
 from support.running.source_modules import module_of
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.smoke, pytest.mark.filterwarnings("error:Module globals:DeprecationWarning")]
 
 
 SOURCE = """
