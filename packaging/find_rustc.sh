@@ -28,8 +28,9 @@ if command -v rustup >/dev/null && rustup target add "$target" >&2; then
     exit_if_found
 fi
 if command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix "$conda_prefix" \
-    --override-channels --channel conda-forge "rust=$conda_version" "rust-std-$target" >&2; then
+    --override-channels --channel conda-forge "rust=$conda_version" "rust-std-$target=$conda_version" >&2; then
     exit_if_found
 fi
-echo "Rust's standard library for $target is missing: run 'rustup target add $target', or leave it out of DIST" >&2
+echo "Rust's standard library for $target is missing: run 'rustup target add $target'," \
+    "or leave it out of DIST (RELEASE_DIST for make release)" >&2
 exit 1

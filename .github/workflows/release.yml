@@ -4,6 +4,11 @@ name: Release
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
+    inputs:
+      tag:
+        description: The planned tag, such as v1.2.0. This run publishes nothing.
+        required: true
 
 permissions:
   contents: read
@@ -17,6 +22,7 @@ jobs:
     timeout-minutes: 120
     env:
       RUSTUP_TOOLCHAIN: 1.95.0
+      TAG: ${{ inputs.tag || github.ref_name }}
     steps:
       - uses: actions/checkout@v6
         with:
@@ -27,7 +33,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
       # Without this linker, the archives for ARM would have no static library.
       - run: sudo apt-get update && sudo apt-get install --yes binutils-aarch64-linux-gnu
-      - run: make release TAG="$GITHUB_REF_NAME"
+      - run: make release TAG="$TAG"
       - uses: actions/upload-artifact@v7
         with:
           name: packages
@@ -74,6 +80,7 @@ jobs:
 
   # Only this job can get a token from PyPI, and it runs none of the project's code.
   publish:
+    if: github.event_name == 'push'
     needs: [gate, check-wheels]
     runs-on: ubuntu-24.04
     environment: pypi

@@ -55,3 +55,7 @@ def test_the_description_holds_on_a_package_index():
 def test_the_description_shows_the_tested_program_of_the_readme():
     (tested,) = directed("save counter.py")
     assert [block.text for block in blocks(DESCRIPTION)] == [tested.text]
+
+
+def test_the_description_names_the_extras():
+    assert [extra for extra in REQUIREMENTS if f"`{extra}`" not in DESCRIPTION.read_text()] == []

@@ -85,6 +85,11 @@ def test_each_built_file_reaches_only_the_job_that_publishes_it(file, job):
     assert f"name: {artifact}\n" in release_job(job)
 
 
+def test_a_manual_run_publishes_nothing():
+    assert "if: github.event_name == 'push'\n" in release_job("publish")
+    assert "needs: publish\n" in release_job("publish-c-archives")
+
+
 def test_the_directories_that_dependabot_watches_have_lock_files():
     lists = re.findall(r"directories: \[(.*)\]", (ROOT / ".github/dependabot.yml").read_text())
     for directories, lock in zip(lists, ["Cargo.lock", "requirements.txt"], strict=True):

@@ -106,9 +106,11 @@ sdist: $(TOOLS) ## package: build the source distribution in dist/release
 RELEASE_RUST := 1.95.0
 
 # The other tests of these packages need an emulator and musl's loader.
+release: export CONDA_RUST := $(RELEASE_RUST)
 release: ## package: check TAG and Rust's version, then build and test the sdist, the wheels and the C archives for every platform in dist/release; it uploads nothing
 	@packaging/check_tag.sh "$${TAG:-}"
 	@packaging/check_rust.sh $(RELEASE_RUST)
+	@for target in $(RELEASE_DIST); do packaging/find_rustc.sh $$target >/dev/null; done
 	rm -rf dist/release
-	@CONDA_RUST=$(RELEASE_RUST) $(MAKE) test-dist DIST="$(RELEASE_DIST)" PYTEST_ARGS="-k 'wheel or library'"
+	@$(MAKE) test-dist DIST="$(RELEASE_DIST)" PYTEST_ARGS="-k 'wheel or library'"
 	@$(MAKE) sdist

@@ -174,6 +174,7 @@ def test_the_wheel_for_apple_silicon_has_what_macos_needs_to_load_it(tmp_path: P
 
     with zipfile.ZipFile(wheel) as archive:
         (name,) = [name for name in archive.namelist() if "raftify_capi" in name]
+        assert any(file.endswith(NOTICES.name) for file in archive.namelist())
         library = MachO.MachO(archive.extract(name, tmp_path))
     (image,) = library.headers
     commands = {load.cmd: (command, data) for load, command, data in image.commands}
