@@ -1,11 +1,12 @@
 """Writes LICENSE-THIRD-PARTY, the licence notices that ship with the library. `make notices` runs it.
 
-cargo-deny finds the crates of all released platforms, and checks their licences. This adds the texts
-from each crate's own files, including those of bundled C code, and from the Rust toolchain.
+cargo-bundle-licenses finds the crates of all platforms, and the texts of their declared licences.
+This adds what it does not look for: the notices of bundled code, and those of the Rust toolchain.
 """
 
 import html
 import json
+import os
 import re
 import subprocess
 from collections.abc import Iterator
@@ -14,7 +15,6 @@ from typing import Any, NamedTuple
 
 ROOT = Path(__file__).resolve().parents[1]
 SAVED_LICENSES = ROOT / "packaging" / "licenses"
-CARGO_DENY = "cargo-deny=0.19.0"
 
 LICENSE_FILE = re.compile(r"(un)?licen[sc]e|copying|copyright|notice", re.IGNORECASE)
 #: The saved licence of each crate that has no licence file, and does not offer Apache 2.0.
@@ -37,12 +37,13 @@ during the build. Each refers to its notices by number, and their texts follow t
 
 class Component(NamedTuple):
     title: str
-    #: Each notice, by the name of its file.
+    #: Each notice, by the name of its licence or file.
     texts: dict[str, str]
 
 
-def output(*command: str) -> str:
-    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, encoding="utf-8")
+def output(*command: str, **variables: str) -> str:
+    environment = os.environ | variables
+    done = subprocess.run(command, cwd=ROOT / "capi", env=environment, stdout=subprocess.PIPE, encoding="utf-8")
     if done.returncode:
         raise SystemExit(f"`{' '.join(command)}` failed; fix what it reports above")
     return done.stdout.strip()
@@ -52,31 +53,29 @@ def read(file: Path) -> str:
     return file.read_text(encoding="utf-8")
 
 
-def cargo_deny(command: str, *arguments: str) -> str:
-    targets = [f"--target={target}" for target in read(ROOT / "packaging" / "targets.txt").split()]
-    tool = ["tools/run_tool.sh", CARGO_DENY, "--frozen", "--manifest-path=capi/Cargo.toml", *targets]
-    return output(*tool, command, f"--config={ROOT}/packaging/deny.toml", *arguments)
-
-
 def crates() -> Iterator[Component]:
-    # This also downloads the crates, so that cargo-deny can run offline.
+    # This also downloads the crates, so that the tool can run offline.
     metadata = json.loads(output("cargo", "metadata", "--locked", "--format-version=1"))
-    cargo_deny("check", "licenses")
-    used = json.loads(cargo_deny("list", "--format=json", "--layout=crate"))
+    packages = {(package["name"], package["version"]): package for package in metadata["packages"]}
+    bundle = output("cargo-bundle-licenses", "--format=json", CARGO_NET_OFFLINE="true", RUST_LOG="error")
 
-    for package in metadata["packages"]:
-        key = "{name} {version} {source}".format_map(package)
-        if package["source"] and key in used:  # our own crates have no source
-            yield Component("Crate {name} {version}: {license}".format_map(package), crate_texts(package))
+    for crate in json.loads(bundle)["third_party_libraries"]:
+        package = packages[crate["package_name"], crate["package_version"]]
+        if package["source"] is None:  # one of our own
+            continue
+
+        found = {one["license"]: one["text"] for one in crate["licenses"] if one["text"] != "NOT FOUND"}
+        texts = found or missing_license(package)
+        others = {file: text for file, text in notice_files(package).items() if text not in texts.values()}
+        yield Component("Crate {name} {version}: {license}".format_map(package), texts | others)
 
 
-def crate_texts(package: dict[str, Any]) -> dict[str, str]:
+def notice_files(package: dict[str, Any]) -> dict[str, str]:
+    """Returns the notices in all of a crate's folders, which include those of its bundled code."""
     folder = Path(package["manifest_path"]).parent
     files = [file for file in sorted(folder.rglob("*")) if LICENSE_FILE.match(file.name) and file.is_file()]
     texts = {str(file.relative_to(folder)): read(file) for file in files}
 
-    if not any(file.parent == folder for file in files):
-        texts |= missing_license(package)
     if source := NOTICES_IN_COMMENTS.get(package["name"]):
         comments = re.findall(r"/\*.*?\*/", read(folder / source), re.DOTALL)
         texts[source] = next(comment for comment in comments if "copyright" in comment.lower())
@@ -88,7 +87,8 @@ def missing_license(package: dict[str, Any]) -> dict[str, str]:
         return {"LICENSE": read(SAVED_LICENSES / saved)}
     # Unlike most licences, this one names no copyright holder.
     if "Apache-2.0" in re.split(r" OR |/", package["license"]):
-        return {"Authors": "\n".join(package["authors"]), "Apache-2.0": read(ROOT / "LICENSE-APACHE")}
+        authors = {"Authors": "\n".join(package["authors"])} if package["authors"] else {}
+        return authors | {"Apache-2.0": read(ROOT / "LICENSE-APACHE")}
     raise SystemExit(
         f"the crate {package['name']} has no licence file; save the one from its repository in "
         f"{SAVED_LICENSES}, and add it to MISSING_LICENSES in {__file__}"

@@ -34,9 +34,15 @@ audit: $(VENV)/audit/.packages ## maintain: look up Cargo.lock and tests/require
 	done; \
 	[ -z "$$failed" ]
 
-notices: ## maintain: regenerate LICENSE-THIRD-PARTY after a change to the library's crates (a test fails while it is stale)
+NOTICES_TOOL_VERSION := 5.0.0
+NOTICES_TOOL ?= $(abspath $(CARGO_TARGET_DIR))/cargo-bundle-licenses-$(NOTICES_TOOL_VERSION)
+
+$(NOTICES_TOOL)/bin/cargo-bundle-licenses:
+	cargo install --debug --locked --root $(NOTICES_TOOL) cargo-bundle-licenses@$(NOTICES_TOOL_VERSION)
+
+notices: $(NOTICES_TOOL)/bin/cargo-bundle-licenses ## maintain: regenerate LICENSE-THIRD-PARTY after a change to the library's crates (a test fails while it is stale)
 	@packaging/check_rust.sh $(RELEASE_RUST)
-	$(PYTHON) tools/generate_notices.py
+	PATH="$(<D):$$PATH" $(PYTHON) tools/generate_notices.py
 
 header: $(TOOLS) ## maintain: regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test $(RUST) --test header
