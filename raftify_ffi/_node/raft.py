@@ -587,6 +587,7 @@ class Raft(Generic[S]):
         The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
 
         Once an activation has called your `upgrade` or `on_activation` method, this blocks until the activation ends.
+        If it has yet to call another, this raises a retryable `NotLeader`.
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.
@@ -603,6 +604,8 @@ class Raft(Generic[S]):
             raise NotLeader(text, retryable=True)
         machine = self._caller.machine
         if machine is not None and not machine.activation.make_state_whole():
+            if machine.activation.is_running:
+                raise NotLeader(f"{node.name} is activating a version; retry, or use read(fn)", retryable=True)
             raise Closed(f"{node.name} has stopped in the middle of an activation; restart it")
         return run_reader(fn, self.store)
 

@@ -30,7 +30,7 @@ from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
 from .code_checks import CodeChecks
-from .next_state import NextState, replace_attributes, stays_active
+from .next_state import NextState, Progress, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
 from .slices import SlicedWork, Slices
 from .state_check import check_fields
@@ -70,23 +70,24 @@ class Activation:
         self.activated_hash: Callable[[int], Awaitable[str]] | None = None
         #: Whether the state may be partly changed or undone, so that no background task may read it.
         self.is_running = False
-        #: True from the first call of the application's method until the state is activated or undone.
-        self._may_be_partial = False
+        self._progress = Progress()
         self._work: SlicedWork | None = None
 
     def make_state_whole(self) -> bool:
         """Finishes an activation that may have changed the visible state, which blocks the event
-        loop. Returns False if the node has stopped in the middle of it.
+        loop. Returns False if the node has stopped in the middle of it, or if the rest would call the
+        application's methods, whose locks the caller may hold.
         """
-        if self._may_be_partial and self._work is not None:
+        if self._progress.may_be_partial and self._work is not None:
             if self._work.is_in_slice:
                 return True  # the activation's own code is the caller
-            self._work.finish()
-        return not self._may_be_partial
+            if not self._progress.methods_left:
+                self._work.finish()
+        return not self._progress.may_be_partial
 
     async def wait_for_whole_state(self) -> None:
         """Like `make_state_whole`, for a caller that can await."""
-        while self._may_be_partial and self._work is not None:
+        while self._progress.may_be_partial and self._work is not None:
             await self._work.returned.wait()
 
     def obstacle_to_next_version(self) -> str:
@@ -180,9 +181,6 @@ class Activation:
         finally:
             self._work = None
 
-    def _before_method(self) -> None:
-        self._may_be_partial = True
-
     async def _switch_or_undo(self, new: Interface, log: UndoLog | None) -> Any:
         """Leaves a whole state of either version. Returns the items that are left to be freed."""
         machine = self._machine
@@ -190,29 +188,23 @@ class Activation:
         initial = None if state is machine.state else vars(state).copy()
         try:
             with reserve():
-                await NextState(
-                    machine.interface,
-                    new,
-                    machine.state,
-                    machine.versions,
-                    self._moment,
-                    log,
-                    before_method=self._before_method,
-                ).build(state)
+                old, versions = machine.interface, machine.versions
+                await NextState(old, new, machine.state, versions, self._moment, log, self._progress).build(state)
         except Exception as error:
             traceback.clear_frames(error.__traceback__)  # they hold the half-built state
+            self._progress.methods_left = 0
             if initial is not None:
                 replace_attributes(state, initial)
             if not is_node_fault(error):
                 if log is not None:
                     await self._undo(log)
-                self._may_be_partial = False
+                self._progress.may_be_partial = False
             raise
 
         use_row_defaults(new, state, machine.versions.row_defaults)
         replaced = await Slices().run(_replaced_items(machine.state, state))
         machine.enter(new, state)
-        self._may_be_partial = False
+        self._progress.may_be_partial = False
         return replaced
 
     async def _is_undone_on_failure(self, new: Interface) -> bool:

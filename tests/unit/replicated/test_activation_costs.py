@@ -287,8 +287,11 @@ class Base("""
 
 
 async def test_a_cancelled_activation_stops_observing(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
-    module = shop(load, "dict[int, Shelf]", method=HOOK + "made.append(1)")
+    hook = {"level: int = 0": f"level: int = 0\n    {HOOK}made.append(1)", "#method": UPGRADE + "self.data = shelves"}
+    module = load(SHOP, hook, {"OLD": "dict[int, int]", "NEW": "dict[int, Shelf]"})
+    module.shelves = {1: module.Shelf(), 2: module.Shelf()}
     activation = await paused_activation(await deployed(module, {}), module, monkeypatch)
+    assert "__getattribute__" in vars(Replicated)
 
     activation.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -335,6 +338,19 @@ async def test_a_reader_neither_sees_a_failing_activation_nor_changes_its_outcom
     with pytest.raises(ZeroDivisionError) as raised:
         await activation
     assert not is_node_fault(raised.value)
+
+
+@pytest.mark.parametrize("method", [HOOK, UPGRADE])
+async def test_a_reader_finishes_what_follows_the_last_method(
+    load: Load, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    module = shop(load, "dict[int, int]", "dict[int, int]", method + "self.data[1] = 1; made.append(1)")
+    replica = await deployed(module, {})
+    activation = await paused_activation(replica, module, monkeypatch)
+    assert type(replica.state) is module.Old
+    assert replica.machine.activation.make_state_whole()
+    assert type(replica.state) is module.New
+    await activation
 
 
 async def test_a_reader_gets_the_old_state_during_a_conversion(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
