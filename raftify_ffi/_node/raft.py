@@ -586,12 +586,10 @@ class Raft(Generic[S]):
 
         The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
 
-        Once an activation has called your `upgrade` or `on_activation` method, this blocks until the activation ends.
-        If it has yet to call another, this raises a retryable `NotLeader`.
-
         Raises:
             RuntimeError: The call was made outside the node's home loop.
-            NotLeader: The node's state is invalid, or it has yet to check a new release's replay.
+            NotLeader: The node's state is invalid, or it has yet to check a new release's replay. Or an
+                activation is changing the state, for which `read` would wait.
             Closed: The node has stopped in the middle of an activation.
         """
         node = self._caller.node()
@@ -603,9 +601,9 @@ class Raft(Generic[S]):
             text = f"{node.name} has not passed the check of this release's replay; wait until it is ready"
             raise NotLeader(text, retryable=True)
         machine = self._caller.machine
-        if machine is not None and not machine.activation.make_state_whole():
+        if machine is not None and machine.activation.may_be_partial:
             if machine.activation.is_running:
-                raise NotLeader(f"{node.name} is activating a version; retry, or use read(fn)", retryable=True)
+                raise NotLeader(f"{node.name} is activating a version; use `await read(fn)`", retryable=True)
             raise Closed(f"{node.name} has stopped in the middle of an activation; restart it")
         return run_reader(fn, self.store)
 

@@ -30,9 +30,9 @@ from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
 from .code_checks import CodeChecks
-from .next_state import NextState, Progress, replace_attributes, stays_active
+from .next_state import NextState, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
-from .slices import SlicedWork, Slices
+from .slices import Slices
 from .state_check import check_fields
 from .undo_log import UndoLog
 
@@ -70,25 +70,15 @@ class Activation:
         self.activated_hash: Callable[[int], Awaitable[str]] | None = None
         #: Whether the state may be partly changed or undone, so that no background task may read it.
         self.is_running = False
-        self._progress = Progress()
-        self._work: SlicedWork | None = None
-
-    def make_state_whole(self) -> bool:
-        """Finishes an activation that may have changed the visible state, which blocks the event
-        loop. Returns False if the node has stopped in the middle of it, or if the rest would call the
-        application's methods, whose locks the caller may hold.
-        """
-        if self._progress.may_be_partial and self._work is not None:
-            if self._work.is_in_slice:
-                return True  # the activation's own code is the caller
-            if not self._progress.methods_left:
-                self._work.finish()
-        return not self._progress.may_be_partial
+        #: True from the first call of the application's method until the state is activated or undone.
+        #: It stays true if the node stops in between.
+        self.may_be_partial = False
+        self._ended = asyncio.Event()
 
     async def wait_for_whole_state(self) -> None:
-        """Like `make_state_whole`, for a caller that can await."""
-        while self._progress.may_be_partial and self._work is not None:
-            await self._work.returned.wait()
+        """Also returns if the node has stopped."""
+        while self.may_be_partial and self.is_running:
+            await self._ended.wait()
 
     def obstacle_to_next_version(self) -> str:
         """Returns why the next version must not be proposed, or `""`. May be called from any thread."""
@@ -107,6 +97,7 @@ class Activation:
             return
 
         self.is_running = True
+        self._ended.clear()
         try:
             while machine.interface.version < version:
                 await self._decide_alarm_handlers(index)
@@ -123,6 +114,7 @@ class Activation:
             raise
         finally:
             self.is_running = False
+            self._ended.set()
             self._moment._alarmed.set()
 
     async def _decide_alarm_handlers(self, index: int) -> None:
@@ -157,7 +149,7 @@ class Activation:
         log = UndoLog(machine.state) if await self._is_undone_on_failure(new) else None
 
         try:
-            replaced = await self._run(SlicedWork(self._switch_or_undo(new, log)))
+            replaced = await self._switch_or_undo(new, log)
         except Exception as error:
             if log is not None and not is_node_fault(error):
                 await Slices().run(log.discard())
@@ -174,12 +166,8 @@ class Activation:
             machine.size.reset(machine.size.estimate())  # its walks refer to the old containers
             await Slices().run(replaced.pop() for _ in range(len(replaced)))
 
-    async def _run(self, work: SlicedWork) -> Any:
-        self._work = work
-        try:
-            return await work.run()
-        finally:
-            self._work = None
+    def _before_method(self) -> None:
+        self.may_be_partial = True
 
     async def _switch_or_undo(self, new: Interface, log: UndoLog | None) -> Any:
         """Leaves a whole state of either version. Returns the items that are left to be freed."""
@@ -189,22 +177,21 @@ class Activation:
         try:
             with reserve():
                 old, versions = machine.interface, machine.versions
-                await NextState(old, new, machine.state, versions, self._moment, log, self._progress).build(state)
+                await NextState(old, new, machine.state, versions, self._moment, log, self._before_method).build(state)
         except Exception as error:
             traceback.clear_frames(error.__traceback__)  # they hold the half-built state
-            self._progress.methods_left = 0
             if initial is not None:
                 replace_attributes(state, initial)
             if not is_node_fault(error):
                 if log is not None:
                     await self._undo(log)
-                self._progress.may_be_partial = False
+                self.may_be_partial = False
             raise
 
         use_row_defaults(new, state, machine.versions.row_defaults)
         replaced = await Slices().run(_replaced_items(machine.state, state))
         machine.enter(new, state)
-        self._progress.may_be_partial = False
+        self.may_be_partial = False
         return replaced
 
     async def _is_undone_on_failure(self, new: Interface) -> bool:

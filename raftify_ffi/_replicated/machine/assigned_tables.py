@@ -22,17 +22,25 @@ class _Assignment(NamedTuple):
     rows: Table[Any, Any]
 
 
+def _can_wait(old: TableType, new: TableType) -> bool:
+    """The application's code could depend on what the method changes in the meantime."""
+    is_converted = new.cls is Table and not new.shares_rows_of(old)
+    return is_converted and old.has_only_data and new.has_only_data
+
+
 class AssignedTables:
     """The tables that still have the type of their source."""
 
     def __init__(self) -> None:
         #: By the id of the owner and the name of the field, in the order of assignment.
         self.pending: dict[tuple[int, str], _Assignment] = {}
+        #: The objects whose `__dict__` the method may hold, and so read unobserved, by their ids.
+        self.exposed: dict[int, object] = {}
 
     def value_for(self, owner: object, name: str, declared: TableType, value: Any) -> Any:
         """Returns what to store for an assignment to a table's field."""
         source = value.declared if type(value) is Table else None
-        if source is None or declared.cls is not Table or declared.shares_rows_of(source):
+        if source is None or id(owner) in self.exposed or not _can_wait(source, declared):
             return declared.replacement(attributes_of(owner).get(name), value)
 
         rows = copy.copy(value)

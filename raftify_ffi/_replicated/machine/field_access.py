@@ -96,7 +96,7 @@ class FieldAccess:
                 self._is_in_method = False
 
     def on_access_from_other_thread(self, owner: Replicated, name: str) -> None:
-        """That thread may work for the method. If it does not, a field is saved and checked needlessly."""
+        """That thread may work for the method. If it does not, one more field is saved and checked."""
         moment = attributes_of(owner).get(RESERVED_ATTRIBUTE)
         if moment is self._moment or type(moment) is MomentAlone:
             self._on_access(owner, name)
@@ -108,9 +108,11 @@ class FieldAccess:
             self._prepare(owner, {name})
         elif name in _WHOLE_OBJECT and (layouts := type(owner).__raftify__.layouts):
             self._prepare(owner, self.names & layouts[0].attributes)
+            if layouts[0].tables and RUNNING.on_access is not None and self._is_in_method:
+                self.tables.exposed[id(owner)] = owner
 
     def _prepare(self, owner: Replicated, names: set[str]) -> None:
-        """Does at once what must precede a use of these attributes."""
+        """Saves and converts these attributes in one step, before the method uses them."""
         with self._thread_lock:
             if not self._is_in_method:
                 return

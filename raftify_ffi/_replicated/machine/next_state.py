@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
 from typing import Any
@@ -39,16 +38,6 @@ from .state_check import changed_fields, check_fields
 from .undo_log import UndoLog
 
 
-@dataclass
-class Progress:
-    """What a reader must know about a paused activation."""
-
-    #: True from the first call of the application's method until the state is activated or undone.
-    may_be_partial: bool = False
-    #: How many of the application's methods have calls left.
-    methods_left: int = 0
-
-
 class NextState:
     """One attempt to build it. The application's methods are never called from a generator, which
     would change the error that their `StopIteration` causes.
@@ -62,9 +51,9 @@ class NextState:
         versions: Versions,
         moment: Moment,
         log: UndoLog | None,
-        progress: Progress,
+        before_method: Callable[[], None],
     ) -> None:
-        self._progress = progress
+        self._before_method = before_method
         self._old = old
         self._new = new
         self._old_state = old_state
@@ -92,10 +81,6 @@ class NextState:
         # The values of a lenient version have never had the strict check.
         if new.format < TOUCHED_FIELDS_FORMAT or not versions.strict or not self._access.is_observable:
             await self._slices.run(self._access.touch(self._access.names))
-
-        hooks = sum(len(layout.hooks.get(new.version, ())) for _, _, layout in new.owners())
-        runs_upgrade = state is not self._old_state and has_upgrade(new.cls)
-        self._progress.methods_left = hooks + runs_upgrade
 
         if state is self._old_state:
             await self._slices.run(new.layout.create_parts(new.version, state), self._in_entry)
@@ -125,16 +110,14 @@ class NextState:
     async def _run_method(self, method: Callable[..., None], calls: Callable[[], Awaitable[None]]) -> None:
         """Prepares and completes the calls of one method of the application."""
         await self._slices.run(self._access.save_ahead(method))
-        self._progress.may_be_partial = True
+        self._before_method()
         try:
             with self._access.observing():
                 await calls()
         except Exception as error:
-            self._progress.methods_left = 0
             if not is_node_fault(error):
                 await self._convert_assigned_tables()  # an assignment's error came first
             raise
-        self._progress.methods_left -= 1
         await self._convert_assigned_tables()
 
     async def _convert_assigned_tables(self) -> None:
@@ -184,15 +167,12 @@ class NextState:
                 found = await self._slices.run(converted_items(itemgetter(1), owners(state, path)))
                 if any(owner is not None for owner in found):
                     await self._run_method(hook, partial(self._call_hook, hook, layout, deque(found)))
-                else:
-                    self._progress.methods_left -= 1
 
     async def _call_hook(self, hook: Callable[[Any], None], layout: Layout, waiting: deque[Any]) -> None:
         while waiting:
             with self._in_entry():
                 self._run_slice_of_hooks(hook, layout, waiting)
-            if waiting:
-                await self._slices.rest()
+            await self._slices.rest()
 
     def _run_slice_of_hooks(self, hook: Callable[[Any], None], layout: Layout, waiting: deque[Any]) -> None:
         while waiting:

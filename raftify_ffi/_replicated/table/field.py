@@ -5,15 +5,18 @@ from __future__ import annotations
 import copy
 import typing
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from functools import cached_property
 from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
 from ..._capacity.ledger import Account
-from ..codec.added_values import find_value
+from ..codec.added_values import find_value, types_within
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import analyze_type, kind_at
 from ..codec.compare import field_names
+from ..codec.defaults import is_constant_factory
+from ..codec.records import is_only_data
 from ..codec.result_encoder import ResultEncoder
 from ..codec.same_encoding import has_same_encoding
 from ..codec.stepwise import Steps
@@ -118,6 +121,15 @@ class TableType:
             old, new = analyze_type(other.as_dict), analyze_type(self.as_dict)
             self._same_encodings[key] = has_same_encoding(old.info, new.info, version)
         return self._same_encodings[key]
+
+    @cached_property
+    def has_only_data(self) -> bool:
+        """Whether decoding a row runs no code of the application."""
+        for info, _, _ in types_within(self._value.info):
+            factories = [field.default_factory for field in getattr(info, "fields", ())]
+            if not all(one is msgspec.NODEFAULT or is_constant_factory(one) for one in factories):
+                return False
+        return all(is_only_data(cls) for _, cls in self._value.classes)
 
     def shares_rows_of(self, other: TableType) -> bool:
         """Returns whether assigning a table of the other type needs no conversion."""

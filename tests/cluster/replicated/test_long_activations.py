@@ -57,7 +57,7 @@ class HeldNode:
         self._is_halfway = asyncio.Event()
         self.may_continue = asyncio.Event()
         monkeypatch.setattr(slices, "SLICE_S", 0)
-        monkeypatch.setattr(slices.SlicedWork, "_between_slices", self._rest)
+        monkeypatch.setattr(slices.Slices, "rest", self._rest)
 
     async def _rest(self) -> None:
         if self._store.levels() == [1, 0, 0]:
@@ -99,7 +99,7 @@ async def test_calls_reads_and_snapshots_wait_for_the_whole_activation(
         assert await raft.call(New.levels) == [1, 1, 1]
 
 
-async def test_a_stale_read_runs_no_hook(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stale_read_sees_no_half_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await held_node(tmp_path, monkeypatch)
     async with node.build() as raft:
         activation = await node.begin_activation(raft)

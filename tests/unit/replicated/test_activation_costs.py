@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import threading
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +13,6 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Replicated
-from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.context import RUNNING
 from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT, TOUCHED_FIELDS_FORMAT
 from raftify_ffi._replicated.machine import slices
@@ -214,19 +212,37 @@ async def test_other_tasks_run_during_a_conversion_and_outside_its_context(
 
 
 async def test_an_assigned_table_is_converted_in_slices(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
-    method = "rows: Table[int, Counted]\n    " + UPGRADE + "self.rows = old.data; old.data.clear()"
-    module = shop(load, "Table[int, Item]", "Table[int, Item]", method)
-    module.New.__init__ = lambda self: vars(self).update(data={}, pinned=[], rows={})
+    method = UPGRADE + "self.data = old.data; old.data.clear(); made.append(self)"
+    module = shop(load, "Table[int, Item]", "Table[int, dict[str, str]]", method)
     replica = await deployed(module, dict.fromkeys(range(50), module.Item("a")))
     activation = await paused_activation(replica, module, monkeypatch)
-    assert 0 < len(module.made) < 50
+    assert module.made[0].data[0] == module.Item("a")
     await activation
-    assert replica.state.rows == dict.fromkeys(range(50), module.Counted("a"))
+    assert replica.state.data == {key: {"text": "a"} for key in range(50)}
 
 
-@pytest.mark.parametrize("table", ["self.data", "vars(self)['data']", "copy.copy(self).data"])
-async def test_a_method_that_uses_an_assigned_table_gets_converted_rows(load: Load, table: str) -> None:
-    method = UPGRADE + f"import copy; self.data = old.data; made.append({table}[1])"
+@pytest.mark.parametrize(
+    "code",
+    ["def __post_init__(self): made.append(1)", "n: None = dataclasses.field(default_factory=lambda: made.append(1))"],
+)
+async def test_rows_that_run_the_applications_code_are_converted_at_the_assignment(load: Load, code: str) -> None:
+    edits = {
+        "made = []": "import dataclasses\nmade = []",
+        "def __post_init__(self): made.append(1)": code,
+        "#method": UPGRADE + "made.clear(); self.data = old.data; self.total = len(made)",
+    }
+    module = load(SHOP, edits, {"OLD": "Table[int, Item]", "NEW": "Table[int, Counted]"})
+    replica = await deployed(module, {1: module.Item("a")})
+    await replica.upgrade(2)
+    assert replica.state.total > 0
+
+
+@pytest.mark.parametrize(
+    ("first", "table"),
+    [("pass", "self.data"), ("import copy", "copy.copy(self).data"), ("held = vars(self)", "held['data']")],
+)
+async def test_a_method_that_uses_an_assigned_table_gets_converted_rows(load: Load, first: str, table: str) -> None:
+    method = UPGRADE + f"{first}; self.data = old.data; made.append({table}[1])"
     module = shop(load, "Table[int, Item]", "Table[int, dict[str, str]]", method)
     replica = await deployed(module, {1: module.Item("a")})
     await replica.upgrade(2)
@@ -319,45 +335,25 @@ async def test_what_a_methods_worker_thread_does_is_checked_and_undone(load: Loa
 
 
 @pytest.mark.parametrize("format", [CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT])
-@pytest.mark.parametrize("can_await", [False, True])
-async def test_a_reader_neither_sees_a_failing_activation_nor_changes_its_outcome(
-    load: Load, monkeypatch: pytest.MonkeyPatch, format: int, can_await: bool
+async def test_a_waiting_reader_sees_nothing_of_a_failing_activation(
+    load: Load, monkeypatch: pytest.MonkeyPatch, format: int
 ) -> None:
     module = shop(load, "dict[int, int]", method=HOOK + "self.total = 1; made.append(1); self.data.clear(); 1 / 0")
     replica = await deployed(module, {1: 1}, format)
     activation = await paused_activation(replica, module, monkeypatch)
-    try:
-        raise MemoryError from OSError(errno.ENOSPC, "the reader's own problem")
-    except MemoryError:
-        if can_await:
-            await replica.machine.activation.wait_for_whole_state()
-        else:
-            assert replica.machine.activation.make_state_whole()
+    await replica.machine.activation.wait_for_whole_state()
 
+    assert not replica.machine.activation.may_be_partial
     assert (replica.state.total, replica.state.data) == (0, {1: 1})
-    with pytest.raises(ZeroDivisionError) as raised:
+    with pytest.raises(ZeroDivisionError):
         await activation
-    assert not is_node_fault(raised.value)
-
-
-@pytest.mark.parametrize("method", [HOOK, UPGRADE])
-async def test_a_reader_finishes_what_follows_the_last_method(
-    load: Load, monkeypatch: pytest.MonkeyPatch, method: str
-) -> None:
-    module = shop(load, "dict[int, int]", "dict[int, int]", method + "self.data[1] = 1; made.append(1)")
-    replica = await deployed(module, {})
-    activation = await paused_activation(replica, module, monkeypatch)
-    assert type(replica.state) is module.Old
-    assert replica.machine.activation.make_state_whole()
-    assert type(replica.state) is module.New
-    await activation
 
 
 async def test_a_reader_gets_the_old_state_during_a_conversion(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
     module = shop(load, "dict[int, Item]", "dict[int, Counted]", UPGRADE + "self.total = 1")
     replica = await deployed(module, dict.fromkeys(range(200), module.Item("b")))
     activation = await paused_activation(replica, module, monkeypatch)
-    assert replica.machine.activation.make_state_whole()
+    assert not replica.machine.activation.may_be_partial
     assert type(replica.state) is module.Old
     await activation
 
