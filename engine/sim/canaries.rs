@@ -150,25 +150,36 @@ fn verify(world: &mut World) {
     world.run_for(3 * SECOND);
 }
 
+/// Whether the node is held back, and names no other possible cause than its running release.
+fn blames_only_its_release(world: &World, id: u64) -> bool {
+    let status = status(world, id);
+    !status.canary.unwrap().healing && !status.error.unwrap().contains("The cause may instead be")
+}
+
 #[test]
-fn s48_a_harmless_release_heals_the_state_that_an_uncompared_one_has_left() {
-    for releases in [&[HARMFUL, HARMLESS][..], &[HARMFUL, OLD, HARMLESS], &[HARMFUL, HARMLESS, HARMLESS + 1]] {
+fn s48_a_node_stays_held_back_if_either_of_two_releases_may_be_the_cause() {
+    for releases in [&[HARMFUL, HARMLESS][..], &[HARMFUL, OLD, HARMLESS], &[HARMLESS, HARMFUL]] {
         let mut world = after_uncompared(releases);
         verify(&mut world);
-        assert_eq!(status(&world, 1).verification.unwrap().replaced_states.len(), 1);
-        verify(&mut world);
-        assert_heals(&mut world);
+        deploy(&mut world, 1, *releases.last().unwrap());
+        assert!(!status(&world, 1).canary.unwrap().healing);
+        assert!(!blames_only_its_release(&world, 1));
     }
 }
 
 #[test]
-fn s48_a_harmful_release_after_an_uncompared_one_is_held_back_when_it_differs_again() {
-    let mut world = after_uncompared(&[HARMLESS, HARMFUL]);
-    verify(&mut world);
-    assert!(held_back(&world).is_empty() && tainted(&world).is_empty());
+fn s48_a_corrected_release_heals_a_difference_that_was_found_before_it_started() {
+    let mut world = with_canary(profile(3));
     write(&mut world);
-    verify(&mut world);
-    assert!(!status(&world, 1).canary.unwrap().healing);
+    world.kill(1, true);
+    let mark = world.hosts.get_mut(&1).unwrap().disk.synced.identity.releases.invalid.take();
+    assert!(mark.is_some(), "the crash loses this mark");
+
+    world.hosts.get_mut(&1).unwrap().release = HARMLESS;
+    world.start(1);
+    world.run_for(2 * SECOND);
+    assert_eq!(status(&world, 1).verification.unwrap().replaced_states.len(), 1);
+    assert_heals(&mut world);
 }
 
 #[test]
@@ -178,7 +189,7 @@ fn s48_one_equal_comparison_clears_the_earlier_releases() {
     deploy(&mut world, 1, HARMFUL);
     verify(&mut world);
     write(&mut world);
-    assert!(!status(&world, 1).canary.unwrap().healing);
+    assert!(blames_only_its_release(&world, 1));
 }
 
 #[test]
@@ -391,7 +402,7 @@ fn roll_out(seed: u64) {
         let harmed = [held_back(&world), tainted(&world)].concat();
         assert!(harmed.iter().all(|id| rollout != Rollout::Harmless && is_upgraded(id)), "{harmed:?} are harmed");
         for id in held_back(&world).into_iter().filter(|_| rollout == Rollout::Careful) {
-            let is_blamed = !status(&world, id).canary.unwrap().healing;
+            let is_blamed = blames_only_its_release(&world, id);
             assert!(!is_blamed || world.hosts[&id].release == HARMFUL, "node {id} blames a harmless release");
         }
     }

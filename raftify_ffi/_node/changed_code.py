@@ -194,15 +194,14 @@ class CodeWatch:
         return {member: one.release for member, one in self._announcements(status).items()}
 
     def may_be_canary(self) -> bool:
-        """Returns whether releases are mixed, and this one is not known to run on a majority (S48)."""
+        """Returns whether this release is not known to run on a majority (S48)."""
         status = self._status() if self.policy.holds_back_canary else None
         if status is None:
             return False
 
         members = self.members(status) | {self._node_id: self.release}
         alike = {member for member, release in members.items() if release.id == self.release.id}
-        has_majority = len(alike.intersection(status.voters)) > len(status.voters) // 2
-        return len(alike) < len(members) and not has_majority
+        return len(alike.intersection(status.voters)) <= len(status.voters) // 2
 
     def _announcements(self, status: NativeStatus) -> dict[int, Announcement]:
         connected = [member for member, peer in status.peers.items() if peer.connected]

@@ -158,17 +158,35 @@ async def test_a_corrected_release_heals_a_canary_that_has_crashed(
         await compare_all(cluster)
 
 
-async def test_a_harmless_release_heals_a_difference_that_was_not_found_before_it(tmp_path: Path, load: Load) -> None:
+async def test_a_hotfix_that_inherits_a_wrong_state_names_the_earlier_release(tmp_path: Path, load: Load) -> None:
     async with started(load, tmp_path, verify_interval=0) as cluster:
         await cluster.upgrade(load(PROGRAM, HIDDEN))
         await cluster.bill()
         assert await cluster.total(1) == 240
         await cluster[1].raft.snapshot()
 
-        await cluster.upgrade(load(PROGRAM, HARMLESS))
+        await cluster.upgrade(load(PROGRAM + "HOTFIX = 1", HARMLESS))
         await cluster.transfer(cluster[2])
-        await cluster.verify_until(lambda: cluster[1].status.verification.replaced_states)
+        await cluster.verify_until(lambda: "state is invalid" in (cluster[1].status.error or ""))
+        own, earlier = str(cluster[1].status.error).split("The cause may instead be")
+        assert ".HOTFIX` was added" in own
+        assert ".tax` was edited" in earlier
+        assert "repair ADDR --from 2" in earlier
+
+        await cluster[2].raft.repair(2)
         assert await cluster.total(1) == 238
+
+
+@pytest.mark.deep
+async def test_an_alarm_from_a_release_with_report_replaces_no_state(tmp_path: Path, load: Load) -> None:
+    async with started(load, tmp_path, verify_interval=0) as cluster:
+        await cluster.upgrade(load(PROGRAM, HIDDEN), changed_code="report")
+        await cluster.bill()
+        await cluster.verify_until(lambda: all(cluster.alarms()))
+
+        await cluster.upgrade(load(PROGRAM + 'CHANGED_CODE = "refuse"', HIDDEN), changed_code="refuse")
+        await cluster[1].raft.verify()
+        assert await cluster.total(1) == 240
 
 
 async def test_a_canary_records_only_the_hashes_that_cannot_refuse_its_rollback(tmp_path: Path, load: Load) -> None:

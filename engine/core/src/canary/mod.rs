@@ -40,16 +40,20 @@ fn facts<'a>(local: &'a Local, peers: &PeerTable) -> Facts<'a> {
 fn take_over(record: &mut ReleaseRecord, local: &Local, index: u64) {
     record.state_release = local.config.code_id;
     record.since_index = index;
+    record.previous_edits = std::mem::take(&mut record.edits);
     record.edits = local.config.code_edits.chars().take(MAX_EDITS_CHARS).collect();
 }
 
-/// Marks the state as invalid. If several releases can be the cause, the difference proves nothing about any of them.
-/// The node then heals immediately, and is held back only if it differs again.
+/// Marks the state as invalid. An earlier release is blamed only if the difference was found under it. Healing on a
+/// mere suspicion would let a harmful release pass its comparison.
 fn invalidate(record: &mut ReleaseRecord, facts: &Facts<'_>, invalid: InvalidState) {
     let suspect = other_suspect(facts, record, &invalid.majority);
     if let Some(suspect) = suspect {
-        // The donor must run neither release, and the snapshots of both may be wrong.
-        record.state_release = suspect.release;
+        if invalid.index <= record.since_index {
+            record.state_release = suspect.release;
+            record.edits = std::mem::take(&mut record.previous_edits);
+        }
+        // The snapshots of both releases may be wrong.
         record.since_index = record.since_index.min(suspect.since_index);
     }
     record.has_several_suspects = suspect.is_some();
@@ -62,7 +66,12 @@ pub(crate) fn record_start(local: &Local, consensus: &Consensus) -> ReleaseRecor
     let running = local.config.code_id;
     record.is_new |= running != 0 && consensus.last_index() <= FOUNDING_INDEX;
     record.note(running);
-    record.note_writer(running, consensus.commit_index());
+    if local.config.canary {
+        record.note_writer(running, consensus.commit_index());
+    } else {
+        // Its differences only raise the alarm, and the operator chooses the state to keep.
+        record.writers.clear();
+    }
 
     if record.is_earlier(running) {
         return record;
@@ -110,10 +119,9 @@ fn note_members(record: &mut ReleaseRecord, facts: &Facts<'_>) {
     }
 }
 
-/// Whether this node's state is invalid, and the running release is not known to be the cause.
+/// Whether this node's state is invalid, and it runs another release than the one that is blamed.
 pub(crate) fn is_healing(local: &Local) -> bool {
-    let record = &local.identity.releases;
-    record.is_invalid() && (record.has_several_suspects || record.state_release != local.config.code_id)
+    local.has_invalid_state() && local.identity.releases.state_release != local.config.code_id
 }
 
 /// The connected members whose snapshot may replace this node's invalid state.
@@ -173,7 +181,7 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
     let finding = format!("{label} differed at index {index} from {majority} on an earlier release");
 
     if !is_healing(local) {
-        let edits = if record.edits.is_empty() { String::new() } else { format!(" {}.", record.edits) };
+        let edits = sentence(&record.edits);
         let repair = format!("`raftify_cli repair ADDR --from {}`", invalid.majority.first()?);
         let lacks_id = |id: &NodeId| peers.report(*id).is_some_and(|report| report.release.is_none());
         let healing = match invalid.majority.iter().any(lacks_id) {
@@ -182,10 +190,18 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
             }
             false => format!("the node takes the majority's state. If the cause is gone already, run {repair}"),
         };
+        let other_cause = match record.has_several_suspects {
+            true => format!(
+                ". The cause may instead be a release that ran here before, and is also newer than the majority's.{} If \
+                 this release corrects that one, run {repair}, let clients call the edited commands, and verify again",
+                sentence(&record.previous_edits)
+            ),
+            false => String::new(),
+        };
         return Some(format!(
             "its state is invalid, because under this release {finding}.{edits} Upgrade no other node. Start the \
              previous release or a corrected one here, and {healing}. If the commands were never deterministic, \
-             restart this node with changed_code=\"report\""
+             restart this node with changed_code=\"report\"{other_cause}"
         ));
     }
 
@@ -199,8 +215,18 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
         }
         None => "It serves again once that is done".into(),
     };
-    let cause = if record.has_several_suspects { "one of its latest releases" } else { "a withdrawn release" };
-    Some(format!("it replaces its state with another member's snapshot, because under {cause} {finding}. {progress}"))
+    Some(format!(
+        "it replaces its state with another member's snapshot, because under a withdrawn release {finding}. {progress}"
+    ))
+}
+
+/// Returns the text as a further sentence, unless it is empty.
+fn sentence(text: &str) -> String {
+    if text.is_empty() {
+        String::new()
+    } else {
+        format!(" {text}.")
+    }
 }
 
 impl Canary {

@@ -44,9 +44,12 @@ pub struct ReleaseRecord {
     /// The releases that have run here since the state was last found equal or replaced, oldest first.
     #[prost(message, repeated, tag = "9")]
     pub writers: Vec<Writer>,
-    /// Whether several releases can have made the state invalid. It then heals under any release.
+    /// Whether several releases can have made the state invalid.
     #[prost(bool, tag = "10")]
     pub has_several_suspects: bool,
+    /// What the release before [`Self::state_release`] has edited.
+    #[prost(string, tag = "11")]
+    pub previous_edits: String,
 }
 
 /// A release that may have changed the state.
