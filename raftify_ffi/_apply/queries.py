@@ -77,7 +77,7 @@ class Queries:
                 self._serve_soon()
             else:
                 self._serve()
-        if self._waiting:
+        if self._late_check is None and self._waiting:
             self._check_late_soon()
 
     def cancel(self, token: int) -> None:
@@ -143,20 +143,28 @@ class Queries:
         """Starts the next queries on the event loop, until the time `ends`."""
         begun = now = time.monotonic()
         taken = deque(self._line.take(_MAX_BATCH_QUERIES, now))
+        if not taken:
+            return
+
+        # Consecutive queries of one caller are charged together.
         durations = []
+        charged, since = taken[0][0], now
         try:
             while taken and now <= ends:
                 ticket, token = taken.popleft()
                 if (waiting := self._waiting.pop(token, None)) is not None:
+                    if ticket.caller != charged.caller:
+                        durations.append((charged, now - since))
+                        charged, since = ticket, now
                     self._begin(token, *waiting)
-                    started, now = now, time.monotonic()
-                    durations.append((ticket, now - started))
+                    now = time.monotonic()
         except KeyboardInterrupt:
             self._serve_soon()
             raise
         finally:
             self._line.put_back(taken, now)
 
+        durations.append((charged, now - since))
         for ticket, seconds in durations:
             self._line.charge(ticket, seconds)
         self._applier.scheduler.queries_ran(begun)
@@ -196,7 +204,7 @@ class Queries:
         """Starts a query on the event loop."""
         try:
             answer = self._applier.decimal_context.query_context().run(self._query, data)
-            if inspect.isawaitable(answer):
+            if type(answer) is not bytes and inspect.isawaitable(answer):
                 task = self._running[token] = self._loop.create_task(self._finish(token, ticket, answer))
                 task.add_done_callback(partial(self._task_ended, token, answer))
             else:

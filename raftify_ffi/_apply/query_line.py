@@ -12,7 +12,6 @@ import math
 from collections import deque
 from collections.abc import Callable, Reversible
 from contextvars import ContextVar
-from itertools import repeat
 from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
@@ -118,7 +117,9 @@ class QueryLine(Generic[T]):
         return lane
 
     def put(self, ticket: Ticket, *queries: T) -> None:
-        self._lane(ticket).recent.extend(zip(repeat(ticket), queries))
+        recent = self._lane(ticket).recent
+        for query in queries:
+            recent.append((ticket, query))
         self._length += len(queries)
 
     def put_back(self, taken: Reversible[tuple[Ticket, T]], now: float) -> None:
