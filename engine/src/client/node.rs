@@ -29,6 +29,9 @@ pub(super) struct Health {
     pub(super) announced: Announced,
     /// When it last served a command or a query.
     pub(super) served_at: Option<Instant>,
+    /// When one of its queries was last copied early, and when another member last answered a copy promptly.
+    pub(super) hedged_at: Option<Instant>,
+    pub(super) outrun_at: Option<Instant>,
     /// The shortest time that it has taken to answer a probe.
     pub(super) round_trip: Option<Duration>,
     /// When the client last decided whether to leave it because of overload.

@@ -3,12 +3,14 @@
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::Cluster;
+use super::node::Health;
 use super::search::{answers, asked_who_leads, first};
-use super::timing::{HEDGE_DELAY, REBALANCE_INTERVAL};
+use super::timing::{EARLY_HEDGE_INTERVAL, HEDGE_DELAY, REBALANCE_INTERVAL};
 use crate::request::{Reply, Request};
 use crate::transport::rpc::client::Sent;
 
@@ -19,25 +21,53 @@ pub(super) async fn hedged(cluster: &Cluster, addr: &str, request: &Request) -> 
     if !matches!(request, Request::Query(query) if query.seen.is_none()) {
         return None;
     }
-    let mut quiet_since = Instant::now();
     let other = loop {
-        sleep_until(quiet_since + HEDGE_DELAY).await;
-        if let Some(served_at) = cluster.health(addr, |health| health.served_at).filter(|at| *at > quiet_since) {
-            quiet_since = served_at;
-            continue;
-        }
-        quiet_since = Instant::now();
+        copy_due(cluster, addr).await;
         if let Some(other) = alternative_to_follower(cluster, addr).await {
             break other;
         }
     };
 
     let (_, connection) = cluster.channel(&other).await.ok()?;
+    let sent_at = Instant::now();
     // The box keeps the copy out of every request's future.
     let reply = Box::pin(connection.ask(&other, request, None, &Sent::default())).await.ok()?;
+    if sent_at.elapsed() < cluster.timing().search_interval() {
+        cluster.health(addr, |health| health.outrun_at = Some(Instant::now()));
+    }
     cluster.served(&other, request);
     cluster.follow(addr, &other);
     Some(reply)
+}
+
+async fn copy_due(cluster: &Cluster, addr: &str) {
+    let since = Instant::now();
+    let delay = cluster.timing().search_interval();
+    sleep(delay).await;
+    loop {
+        let moved = cluster.moved.notified();
+        if cluster.health(addr, |health| claim_copy(health, since, delay, Instant::now())) {
+            return;
+        }
+        let _ = timeout(delay, moved).await;
+    }
+}
+
+/// Decides whether to copy a query that has waited `since` then. After `delay` without a reply from
+/// the node, one query tries another member. The others follow if that answers promptly.
+fn claim_copy(health: &mut Health, since: Instant, delay: Duration, now: Instant) -> bool {
+    let quiet_since = health.served_at.map_or(since, |at| at.max(since));
+    let quiet_for = now.saturating_duration_since(quiet_since);
+    if quiet_for >= HEDGE_DELAY || health.outrun_at.is_some_and(|at| at > quiet_since) {
+        return true;
+    }
+
+    let has_tried = health.hedged_at.is_some_and(|at| now.saturating_duration_since(at) < EARLY_HEDGE_INTERVAL);
+    if quiet_for < delay || has_tried {
+        return false;
+    }
+    health.hedged_at = Some(now);
+    true
 }
 
 /// Returns a member that is not blocked, and reports a leader other than `addr`.
@@ -74,4 +104,25 @@ pub(super) fn rebalance(cluster: &Arc<Cluster>, addr: &str) {
             cluster.follow(&addr, &other);
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_query_is_copied_early_and_the_others_follow_a_prompt_answer() {
+        let since = Instant::now();
+        let at = |ms| since + Duration::from_millis(ms);
+        let claim = |health: &mut Health, ms| claim_copy(health, since, Duration::from_millis(600), at(ms));
+
+        let mut health = Health::default();
+        let copies = [599, 600, 600, 2999, 3000].map(|ms| claim(&mut health, ms));
+        assert_eq!(copies, [false, true, false, false, true]);
+
+        health.outrun_at = Some(at(610));
+        assert!(claim(&mut health, 611));
+        health.served_at = Some(at(620));
+        assert!(!claim(&mut health, 3000), "the node serves again");
+    }
 }

@@ -55,8 +55,10 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) const LAG_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The longest wait for the members' statuses in a check on a node.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a follower may serve nothing, before its queries are also sent to another member.
+/// How long a follower may serve nothing, before all its queries are also sent to another member.
 pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(3);
+/// One query is copied sooner, but only this often, since each copy of a slow query adds load.
+pub(super) const EARLY_HEDGE_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum interval between decisions on whether to leave an overloaded node.
 pub(super) const REBALANCE_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
