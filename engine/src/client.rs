@@ -19,6 +19,7 @@ mod cluster;
 mod deadlines;
 mod diagnosis;
 mod fast_path;
+mod group_start;
 mod main_task;
 mod node;
 mod pacer;

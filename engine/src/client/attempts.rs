@@ -16,6 +16,7 @@ use tokio::time::{sleep, sleep_until, Instant};
 use super::cluster::{Cluster, Route};
 use super::deadlines::for_the_node;
 use super::diagnosis::Condition;
+use super::group_start::GroupStart;
 use super::pacer::InFlight;
 use super::search::{has_not_joined, passed_over, replaced, switch_to_member, switched_from, Reason};
 use super::session_window::CommandSlot;
@@ -112,6 +113,7 @@ impl ClientCall<'_> {
 /// The state of a request's attempts, used to build the error if the deadline passes.
 #[derive(Default)]
 pub(super) struct Progress {
+    pub(super) group_start: GroupStart,
     /// Whether the first attempt has begun.
     begun: AtomicBool,
     /// The current attempt: whether it was sent, and the address that is asked.
@@ -126,6 +128,10 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    pub(super) fn new(group_start: GroupStart) -> Self {
+        Progress { group_start, ..Progress::default() }
+    }
+
     pub(super) fn has_begun(&self) -> bool {
         self.begun.load(Ordering::Relaxed)
     }
@@ -226,6 +232,9 @@ async fn until_final(
             }
             None => {
                 let in_flight = paced(cluster, &call.request(deadline, progress), last_retry, progress).await?;
+                if !progress.group_start.try_send() {
+                    return Err(cluster.reject_for_overload());
+                }
                 let request = call.request(deadline, progress);
                 let addr = cluster.pick_for(&request);
                 let result = attempt_on_member(cluster, &request, &addr, deadline, patience, progress).await;
@@ -325,7 +334,7 @@ async fn until_final(
 }
 
 /// Waits until the client's window has room for a request. One that waits past `last_send` is never sent, because its
-/// outcome would probably be unknown.
+/// outcome would probably be unknown, unless it must follow a part of its group.
 async fn paced(
     cluster: &Cluster,
     request: &Request,
@@ -348,6 +357,9 @@ async fn paced(
         match last_send.filter(|_| progress.earlier() == Committed::No) {
             Some(last_send) => sleep_until(last_send).await,
             None => pending().await,
+        }
+        if !progress.group_start.try_reject() {
+            pending::<()>().await;
         }
     };
     tokio::select! {

@@ -11,6 +11,7 @@ use tokio::time::{sleep_until, Instant};
 use super::attempts::{FirstAnswer, FirstSending};
 use super::cluster::{Cluster, Route};
 use super::deadlines::for_the_node;
+use super::group_start::GroupStart;
 use super::pacer::InFlight;
 use super::request::{RequestContext, Unfinished};
 use super::session_window::CommandSlot;
@@ -25,20 +26,24 @@ struct FastCall {
     slot: Option<CommandSlot>,
     timeout: Option<Duration>,
     accepted: Instant,
+    group_start: GroupStart,
     route: Arc<Route>,
     /// The number of the call on its stream.
     number: u64,
     in_flight: InFlight,
+    /// Whether its caller has cancelled it while its reply was queued.
+    is_withdrawn: bool,
 }
 
 impl FastCall {
     fn unfinished(self, token: Token, sent: Sent, answer: FirstAnswer) -> Unfinished {
-        let FastCall { request, slot, timeout, accepted, route, in_flight, .. } = self;
+        let FastCall { request, slot, timeout, accepted, group_start, route, in_flight, .. } = self;
         Unfinished {
             token,
             request,
             timeout,
             accepted,
+            group_start,
             first: Some(FirstSending { route, slot, sent, answer, in_flight }),
         }
     }
@@ -78,13 +83,18 @@ impl FastPath {
             Request::Propose(_) | Request::ProposeInGroup(..) => None,
             _ => return Some(new),
         };
+        if !new.group_start.try_send() {
+            return Some(new);
+        }
         let request = slot.as_ref().map_or(&new.request, |(request, _)| request);
         let left = deadline.map(for_the_node);
         let Some(number) = route.connection.submit(new.token, request, left) else { return Some(new) };
-        let Unfinished { token, request, timeout, accepted, .. } = new;
+        let Unfinished { token, request, timeout, accepted, group_start, .. } = new;
         let slot = slot.map(|(_, slot)| slot);
-        self.calls
-            .insert(token, FastCall { request, slot, timeout, accepted, route: Arc::clone(route), number, in_flight });
+        let route = Arc::clone(route);
+        let call =
+            FastCall { request, slot, timeout, accepted, group_start, route, number, in_flight, is_withdrawn: false };
+        self.calls.insert(token, call);
         self.poll_at.get_or_insert_with(|| accepted + context.cluster.timing().poll_interval());
         None
     }
@@ -108,6 +118,11 @@ impl FastPath {
                     completions.push(Completion { token, result });
                     bytes = bytes.saturating_add(call.request.command_bytes());
                     good = Some((call.route, call.request));
+                }
+                result if call.is_withdrawn => {
+                    call.in_flight.end(&result);
+                    completions.push(Completion { token, result });
+                    bytes = bytes.saturating_add(call.request.command_bytes());
                 }
                 error => unfinished.push(call.unfinished(token, Sent::of(sent), FirstAnswer::Here(error))),
             }
@@ -133,8 +148,14 @@ impl FastPath {
         self.take(|call| now.duration_since(call.accepted) >= timing.poll_interval())
     }
 
+    /// Returns a cancelled request. If its reply is already queued, it stays here, and that reply is final.
+    pub(super) fn withdraw(&mut self, token: Token) -> Option<Unfinished> {
+        self.calls.get_mut(&token)?.is_withdrawn = true;
+        self.one(token)
+    }
+
     /// Returns the request with this token, if it is here.
-    pub(super) fn one(&mut self, token: Token) -> Option<Unfinished> {
+    fn one(&mut self, token: Token) -> Option<Unfinished> {
         let call = self.calls.remove(&token)?;
         match call.route.connection.adopt(call.number) {
             Some(asked) => Some(call.unfinished(token, asked.sent.clone(), FirstAnswer::Awaited(asked))),

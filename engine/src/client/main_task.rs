@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::backup::{run_transfer, Transfer};
 use super::deadlines::timeout_of;
 use super::fast_path::FastPath;
+use super::group_start::GroupStart;
 use super::repeat::Repeater;
 use super::request::{command_in_session, see_through, RequestContext, Unfinished};
 use super::search::note_pause;
@@ -197,13 +198,13 @@ impl MainTask {
     /// Handles the callers' inputs in order.
     fn take(&mut self, inputs: &mut Vec<Input>) {
         let (accepted, route) = (Instant::now(), self.context.cluster.route());
-        let ask = |client: &mut Self, token, request: Request, timeout| {
+        let ask = |client: &mut Self, token, request: Request, timeout, group_start| {
             let request = match request {
                 Request::Propose(data) if client.context.always_in_session => command_in_session(NO_GROUP, data),
                 request => request,
             };
             let timeout = timeout_of(&request, timeout, client.context.default_timeout);
-            let new = Unfinished { token, request, timeout, accepted, first: None };
+            let new = Unfinished { token, request, timeout, accepted, group_start, first: None };
             let new = match client.under_way.contains_key(&token) {
                 true => Some(new),
                 false => client.fast_path.send(&client.context, route.as_ref(), new),
@@ -212,14 +213,15 @@ impl MainTask {
         };
         for input in inputs.drain(..) {
             match input {
-                Input::Ask { token, request, timeout } => ask(self, token, request, timeout),
+                Input::Ask { token, request, timeout } => ask(self, token, request, timeout, GroupStart::default()),
                 Input::Proposals { proposals, kind, timeout } => {
                     let is_group = kind == ProposalKind::Group && proposals.len() > 1;
                     let group = if is_group { self.next_group() } else { NO_GROUP };
                     let in_session = kind == ProposalKind::InSession || self.context.always_in_session;
                     let request = if in_session { command_in_session } else { Request::command };
+                    let group_start = GroupStart::new(group);
                     for (token, data) in proposals {
-                        ask(self, token, request(group, data), timeout);
+                        ask(self, token, request(group, data), timeout, group_start.clone());
                     }
                 }
                 Input::Withdraw(token) => self.withdraw(token),
@@ -240,7 +242,7 @@ impl MainTask {
         // The request's task ends later, but the next input may be the caller's next command.
         self.context.session.withdraw(token);
         if !self.under_way.contains_key(&token) {
-            let one = self.fast_path.one(token);
+            let one = self.fast_path.withdraw(token);
             one.into_iter().for_each(|one| self.begin_task(one));
         }
         if let Some(withdraw) = self.under_way.remove(&token) {

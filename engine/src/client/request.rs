@@ -10,6 +10,7 @@ use tokio::time::{sleep, Instant};
 use super::attempts::{attempts, ClientCall, FirstSending, Progress};
 use super::cluster::{needs_leader, Cluster};
 use super::deadlines::timed_out;
+use super::group_start::GroupStart;
 use super::search::outage;
 use super::session::Session;
 use super::session_window::{CommandSlot, WINDOW};
@@ -25,6 +26,7 @@ pub(super) struct Unfinished {
     pub(super) request: Request,
     pub(super) timeout: Option<Duration>,
     pub(super) accepted: Instant,
+    pub(super) group_start: GroupStart,
     /// `None`: the request was not sent yet.
     pub(super) first: Option<FirstSending>,
 }
@@ -70,11 +72,11 @@ async fn outcome_of(
     closing: &mut watch::Receiver<bool>,
     withdrawn: oneshot::Receiver<()>,
 ) -> Result<Reply> {
-    let Unfinished { token, request, timeout, accepted, first } = unfinished;
+    let Unfinished { token, request, timeout, accepted, group_start, first } = unfinished;
     let request = &request;
     // A deadline too far away to be represented counts as none.
     let deadline = timeout.and_then(|t| accepted.checked_add(t));
-    let progress = Progress::default();
+    let progress = Progress::new(group_start);
     let over = async {
         match deadline {
             Some(deadline) => tokio::time::sleep_until(deadline).await,
@@ -120,7 +122,7 @@ async fn outcome_of(
     let after = timeout.unwrap_or_default();
     match request {
         Request::ProposeInSession(..) if !progress.has_begun() => {
-            Err(never_sent(&context.cluster, &context.session, accepted, after))
+            Err(never_sent(&context.cluster, &context.session, &progress, accepted, after))
         }
         _ => Err(overdue(&context.cluster, &progress, committed, request, after)),
     }
@@ -144,7 +146,8 @@ async fn in_session(
             None => {
                 let since = Instant::now();
                 let slot = session.take(cluster, token).await?;
-                if deadline.is_some_and(|deadline| slot.is_too_late(since, deadline)) {
+                let is_too_late = deadline.is_some_and(|deadline| slot.is_too_late(since, deadline));
+                if is_too_late && progress.group_start.try_reject() {
                     return Err(cluster.reject_for_overload());
                 }
                 held.insert(slot)
@@ -168,11 +171,13 @@ async fn in_session(
 
 /// Builds the error for a command that timed out before it was sent, because no session was open yet or no sequence
 /// number was available.
-fn never_sent(cluster: &Cluster, session: &Session, accepted: Instant, after: Duration) -> Error {
+fn never_sent(cluster: &Cluster, session: &Session, progress: &Progress, accepted: Instant, after: Duration) -> Error {
     let Some(opening) = session.opening() else {
         let why = match session.holds_back() {
             true => "it must follow a cancelled or timed-out command, and older commands have no reply yet".to_owned(),
-            false if cluster.has_served_since(accepted + after / 2) => return cluster.reject_for_overload(),
+            false if cluster.has_served_since(accepted + after / 2) && progress.group_start.try_reject() => {
+                return cluster.reject_for_overload()
+            }
             false => format!("the session's window of {WINDOW} commands is full, because the oldest has no reply yet"),
         };
         return Error::not_done(ErrorCode::Timeout, format!("not sent within {after:?}: {why}"));

@@ -30,7 +30,7 @@ use super::home_cluster::{ClientLink, NodeCluster};
 use crate::cluster::Uid;
 use crate::core::answer_margin;
 use crate::error::Result;
-use crate::request::{late_for_window, Reply, Request, Token};
+use crate::request::{late_for_window, Group, Reply, Request, Token, NO_GROUP};
 use crate::sys::locks::lock;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
 use crate::transport::protocol::calls_codec::{
@@ -71,6 +71,7 @@ impl Caller {
 struct Queued {
     number: u64,
     encoded: Bytes,
+    group: Group,
     delayed: Option<Box<Delayed>>,
 }
 
@@ -83,14 +84,40 @@ struct Delayed {
 }
 
 impl Delayed {
-    /// Encodes the command with its remaining time. Returns `None` if that is too short for a definite answer.
-    fn encode(&self, number: u64) -> Option<Bytes> {
+    fn time_left(&self) -> Duration {
+        self.timeout.saturating_sub(self.since.elapsed())
+    }
+
+    /// Whether the remaining time is too short for a definite answer.
+    fn is_late(&self) -> bool {
         let margin = answer_margin(u64::try_from(self.timeout.as_micros()).unwrap_or(u64::MAX));
-        let left = self.timeout.saturating_sub(self.since.elapsed());
-        if left <= Duration::from_micros(margin) {
-            return None;
+        self.time_left() <= Duration::from_micros(margin)
+    }
+}
+
+/// The last group to reach the front of the queue. Its other commands are sent if its first one was.
+#[derive(Default)]
+struct LastGroup {
+    group: Group,
+    is_late: bool,
+}
+
+impl Queued {
+    /// Encodes the call with its remaining time. Returns `None` if it is too late to be sent.
+    fn encode(&self, last: &mut LastGroup) -> Option<Bytes> {
+        let mut is_late = self.delayed.as_ref().is_some_and(|delayed| delayed.is_late());
+        if self.group != NO_GROUP {
+            if self.group != last.group {
+                *last = LastGroup { group: self.group, is_late };
+            }
+            is_late = last.is_late;
         }
-        encode_numbered(number, &self.request, Some(left))
+
+        match &self.delayed {
+            _ if is_late => None,
+            Some(delayed) => encode_numbered(self.number, &delayed.request, Some(delayed.time_left())),
+            None => Some(self.encoded.clone()),
+        }
     }
 }
 
@@ -99,6 +126,7 @@ struct LineState {
     next: u64,
     /// Calls not yet handed to the connection. Some may have been cancelled.
     queue: VecDeque<Queued>,
+    last_group: LastGroup,
     waiting: HashMap<u64, Caller>,
     /// Outcomes of calls without a task, buffered until [`Line::tell`].
     untold: Vec<Answered>,
@@ -154,7 +182,7 @@ impl Line {
             let delayed =
                 timeout.map(|timeout| Box::new(Delayed { request: request.clone(), timeout, since: Instant::now() }));
             state.waiting.insert(number, caller());
-            state.queue.push_back(Queued { number, encoded: call, delayed });
+            state.queue.push_back(Queued { number, encoded: call, group: request.group(), delayed });
             wake(state);
         }
         Some(number)
@@ -179,7 +207,8 @@ impl Line {
     /// Returns everything that may be sent now, as the pieces of one message.
     fn poll_message(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<Bytes>>> {
         let mut state = lock(&self.state);
-        let LineState { queue, waiting, open, withdrawn, overload_timeouts, ended, waker, .. } = &mut *state;
+        let LineState { queue, last_group, waiting, open, withdrawn, overload_timeouts, ended, waker, .. } =
+            &mut *state;
         if ended.is_some() {
             return Poll::Ready(None);
         }
@@ -198,10 +227,9 @@ impl Line {
         }
         let mut too_late = Vec::new();
         while *open < OPEN_CALLS {
-            let Some(Queued { number, encoded, delayed }) = queue.front() else { break };
+            let Some(queued @ Queued { number, .. }) = queue.front() else { break };
             if let Some(caller) = waiting.get_mut(number) {
-                let call = delayed.as_ref().map_or_else(|| Some(encoded.clone()), |delayed| delayed.encode(*number));
-                let Some(call) = call else {
+                let Some(call) = queued.encode(last_group) else {
                     too_late.push(*number);
                     queue.pop_front();
                     continue;
@@ -545,6 +573,21 @@ mod tests {
         assert!(matches!(timeouts[..], [left] if left < hour));
         assert!(late.answered.try_recv().unwrap().unwrap().unwrap_err().is_overload_timeout() && !late.sent.get());
         assert_eq!(decode_overload_timeouts(&next_message()), Some(1));
+    }
+
+    #[test]
+    fn s39_a_full_stream_sends_or_rejects_a_group_whole() {
+        let line = line();
+        let _open: Vec<_> = (1..OPEN_CALLS).map(|_| line.ask(&propose(), None, &Sent::default())).collect();
+        let asked = [(7, 0), (7, 0), (8, 0), (8, 3600)].map(|(group, seconds)| {
+            let timeout = Some(Duration::from_secs(seconds));
+            line.ask(&Request::command(group, "x".into()), timeout, &Sent::default()).unwrap()
+        });
+        while taken(&line).is_some() {}
+
+        (0..3).for_each(|number| line.answered(number, Ok(Ok(Reply::Done))));
+        taken(&line);
+        assert_eq!(asked.map(|it| it.sent.get()), [true, true, false, false]);
     }
 
     #[test]
