@@ -23,6 +23,14 @@ fn profile() -> Profile {
     profile
 }
 
+/// A cluster whose commands all pass through the rounds of the prepare step.
+fn judging() -> Profile {
+    let mut judging = Profile { formats: PREPARE_FORMAT, ..profile() };
+    (judging.config.prepare, judging.config.format) = (PrepareMode::Quota, PREPARE_FORMAT);
+    judging.config.prepare_command_size = Some(1);
+    judging
+}
+
 /// Returns a cluster that has only seen cheap commands, and its nodes with the leader first.
 fn cluster(profile: Profile) -> (World, [u64; 3]) {
     let mut world = World::scripted(1, profile);
@@ -134,11 +142,7 @@ fn s39_commands_that_take_longer_than_the_margin_are_started_in_time() {
 
 #[test]
 fn s39_holds_with_slow_commits_and_in_the_rounds_of_the_prepare_step() {
-    let mut judging = Profile { formats: PREPARE_FORMAT, ..profile() };
-    (judging.config.prepare, judging.config.format) = (PrepareMode::Quota, PREPARE_FORMAT);
-    judging.config.prepare_command_size = Some(1);
-
-    for profile in [Profile { delay: (30 * MILLI, 35 * MILLI), ..profile() }, judging] {
+    for profile in [Profile { delay: (30 * MILLI, 35 * MILLI), ..profile() }, judging()] {
         let (mut world, nodes) = cluster(profile);
         assert_useful(&offer(&mut world, nodes.map(|node| load(node, 30, COST)), 14, 8), 6 * SECOND);
     }
@@ -212,18 +216,73 @@ fn s39_sequential_cheap_commands_do_not_let_in_a_costly_burst() {
 }
 
 #[test]
-fn s39_the_waiting_commands_of_a_stopping_member_get_definite_outcomes() {
+fn s39_a_burst_that_turns_costly_is_admitted_only_up_to_the_ramp() {
+    let (mut world, [leader, ..]) = cluster(profile());
+    let costs = [vec![10; 100], vec![COST; 900]].concat();
+    for cost in costs {
+        propose(&mut world, leader, cost, None);
+    }
+    let backlogs: Vec<_> = (0..36)
+        .map(|_| {
+            world.run_for(SECOND);
+            let positions = world.hosts[&leader].life.as_ref().unwrap().core.positions();
+            positions.last - positions.applied
+        })
+        .collect();
+    assert!(backlogs.iter().all(|count| *count <= 144 + 2 * 100), "{backlogs:?}");
+    assert!(backlogs[15..].iter().all(|count| count * COST < SECOND), "{backlogs:?}");
+}
+
+fn stop(world: &mut World, node: u64) -> Token {
+    world.ask_by(node, Op::Stop, None, |core, token| core.prepare_stop(token, Some(20 * SECOND))).unwrap()
+}
+
+#[test]
+fn s39_graceful_stops_complete_the_waiting_commands_of_a_member() {
+    let alone = [(0, vec![0]), (1, vec![1])];
+    let together = [(0, vec![2, 1, 0]), (1, vec![0, 1, 2]), (1, vec![2, 1, 0])];
+    let in_rounds = alone.clone().map(|case| (judging(), case));
+    let cases = alone.into_iter().chain(together).map(|case| (profile(), case));
+    for (profile, (writer, order)) in cases.chain(in_rounds) {
+        let (mut world, nodes) = cluster(profile);
+        let count = if order.len() == 1 { 200 } else { 90 };
+        let mut tokens: Vec<_> = (0..count).map(|_| propose(&mut world, nodes[writer], COST, None)).collect();
+        world.run_for(SECOND);
+        for stopping in &order {
+            tokens.push(stop(&mut world, nodes[*stopping]));
+            world.run_for(20 * MILLI);
+        }
+        for token in tokens {
+            assert_succeeds(&mut world, token, (writer, &order));
+        }
+    }
+}
+
+#[test]
+fn s39_a_stopping_leader_leaves_another_members_import_to_its_successor() {
+    let (mut world, [leader, importer, third]) = cluster(profile());
+    for _ in 0..500 {
+        propose(&mut world, importer, COST, None);
+    }
+    world.run_for(SECOND);
+    stop(&mut world, leader);
+    let [light] = offer(&mut world, [load(third, 10, 10)], 8, 0);
+    assert!(light.failures() == 0 && light.slowest < 2 * SECOND, "{light:?}");
+}
+
+#[test]
+fn s39_an_overloaded_leader_rejects_the_backlog_of_a_stopping_member() {
     for stopping in 0..2 {
         let (mut world, nodes) = cluster(profile());
+        offer(&mut world, [load(nodes[2], 100, COST)], 8, 0);
         let tokens: Vec<_> = (0..200).map(|_| propose(&mut world, nodes[stopping], COST, None)).collect();
         world.run_for(SECOND);
-        let stop =
-            world.ask_by(nodes[stopping], Op::Stop, None, |core, token| core.prepare_stop(token, Some(20 * SECOND)));
+        let stop = stop(&mut world, nodes[stopping]);
 
         let outcomes: Vec<_> =
             tokens.into_iter().filter_map(|token| Some(world.outcome(token).err()?.committed)).collect();
         assert!(outcomes.contains(&Committed::No) && !outcomes.contains(&Committed::Unknown), "{outcomes:?}");
-        world.outcome(stop.unwrap()).unwrap();
+        world.outcome(stop).unwrap();
     }
 }
 

@@ -71,6 +71,8 @@ _UNCLAIMED_EXCEPTION_S: Final = 1.0
 #: to the library immediately. Small commands can have large results, and thousands of them would not fit in memory.
 _SMALL_RESULT_BYTES: Final = 1024
 _MAX_BATCH_RESULT_BYTES: Final = 1 << 20
+#: How often a long batch reports its progress, which tells overload from one slow command (S39).
+_PROGRESS_INTERVAL_S: Final = 0.25
 _pack_outcome: Final = OUTCOME.pack
 #: These neither wait for running queries nor abandon them.
 _READ_ONLY_REQUESTS: Final = (SnapshotRequest, DigestRequest)
@@ -277,7 +279,7 @@ class Applier:
         del batch  # a saved exception keeps this frame's variables alive; see the `finally` below
         table = data[: count * ENTRY.size]
         store, scheduler, monotonic = self._store, self.scheduler, time.monotonic
-        begun = monotonic()
+        begun = reported = monotonic()
         apply: Any = store.begin_batch(Batch(table, data, version, format, self._held_index))
         if not callable(apply):
             apply = await scheduler.wait_for(apply)
@@ -350,6 +352,9 @@ class Applier:
                 if entries >= limit or monotonic() > turn_ends:
                     scheduler.busy, scheduler.entries, self.applied_index = False, entries, index
                     self._settings.pause()
+                    if monotonic() - reported > _PROGRESS_INTERVAL_S:
+                        reported = monotonic()
+                        self._replies.send_progress(index)
                     await scheduler.between()
                     if scheduler.reading:
                         await scheduler.unread()

@@ -53,6 +53,9 @@ class Replies:
             self._sent_overhead = size
             self._send(self._node.report_snapshot_overhead, size)
 
+    def send_progress(self, index: int) -> None:
+        self._send(self._node.report_progress, index)
+
     def send_prepare_command_size(self, size: int) -> None:
         self._send(self._node.set_prepare_command_size, size)
 

@@ -260,6 +260,10 @@ class NativeNode(Pointer):
         """Reports whether a snapshot or a restore is blocking commands."""
         self.change_setting("machine_paused", is_paused)
 
+    def report_progress(self, index: int) -> None:
+        """Reports the index that a long batch has reached."""
+        self.change_setting("machine_progress", index)
+
     def report_prepare_room(self, room: int | None) -> None:
         """Reports the bytes that are left below the store's own limits, or None if it has none."""
         self.change_setting("prepare_room", "" if room is None else room)

@@ -25,6 +25,8 @@ pub(crate) struct GracefulStop {
     /// The request that has begun the stop, until it is answered.
     token: Option<Token>,
     began_at: Micros,
+    /// False while a leader still logs its own waiting commands (S39, admission).
+    is_announced: bool,
     /// When the node stops waiting for other members. The rest of the time is for applying, and for the snapshot.
     cluster_deadline: Micros,
     deadline: Micros,
@@ -75,7 +77,7 @@ pub(crate) fn has_uncommitted_commands(local: &Local, consensus: &Consensus) -> 
     found
 }
 
-fn is_majority_connected(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool {
+pub(crate) fn is_majority_connected(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool {
     consensus.is_majority(|id| id == local.id || peers.is_connected(id))
 }
 
@@ -122,12 +124,23 @@ impl GracefulStop {
         GracefulStop {
             token: Some(token),
             began_at: local.now,
+            is_announced: false,
             cluster_deadline: local.now.saturating_add(timeout / 2),
             deadline: local.now.saturating_add(timeout),
             had_leader_at: local.now,
             sealed_at: None,
             dropped_command: DroppedCommand::default(),
         }
+    }
+
+    pub fn is_announced(&self) -> bool {
+        self.is_announced
+    }
+
+    /// Makes the node count as stopping, unless it `awaits_rounds` and has time for them.
+    pub fn announce(&mut self, local: &Local, awaits_rounds: bool) {
+        self.is_announced = !awaits_rounds || local.now >= self.cluster_deadline;
+        self.had_leader_at = local.now;
     }
 
     pub fn is_sealed(&self) -> bool {

@@ -15,9 +15,7 @@ impl World {
     /// Takes the next step of a stop. The node is started again `down` after its end.
     pub fn continue_stop(&mut self, at: Place, phase: StopPhase, down: u64) {
         let next = match phase {
-            StopPhase::Signalled if !self.turmoil || self.life(at).is_some_and(|life| life.core.is_stopping()) => {
-                return
-            }
+            StopPhase::Signalled if !self.turmoil || self.life(at).is_some_and(|life| life.core.is_closing()) => return,
             StopPhase::Signalled => self
                 .ask_by(at.0, Op::Stop, Some(TIMEOUT), |core, token| core.prepare_stop(token, Some(TIMEOUT)))
                 .map(StopPhase::Preparing),

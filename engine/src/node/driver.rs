@@ -119,7 +119,7 @@ struct Driver {
     /// The state of the disk that was last logged.
     disk_state: DiskState,
     backups: backups::Backups,
-    /// Set while a closing node waits for its open transaction: when it began to close, and its timeout.
+    /// Set while a closing node waits for its commands or its open transaction: when it began to close, and its timeout.
     draining: Option<(Instant, Duration)>,
     /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
     /// disk afterwards.
@@ -509,10 +509,13 @@ impl Driver {
     fn consider_retiring(&mut self) {
         let Some((began, timeout)) = self.draining else { return };
         // The leadership transfer gets at most half of the timeout, and at most two election timeouts. The rest is for
-        // the open transaction and the disk.
+        // waiting commands, the open transaction and the disk.
         let config = &self.options.config;
         let patience = (timeout / 2).min(config.work_timeout().saturating_mul(2));
         let rest = timeout.saturating_sub(patience);
+        if began.elapsed() < rest / 2 && self.core.finish_commands_before_close() {
+            return;
+        }
         let until = match self.core.transfer_before_close(began.elapsed() < rest.min(config.drain_timeout)) {
             BeforeClose::Drain => return,
             BeforeClose::Transfer => Instant::now() + patience,

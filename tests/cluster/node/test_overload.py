@@ -125,6 +125,60 @@ async def test_propose_many_is_admitted_whole(tmp_path: Path, route: str) -> Non
         assert {bytes, OverloadTimeout} not in batches
 
 
+async def test_a_batch_beyond_the_window_is_not_rejected_once_it_has_begun(tmp_path: Path) -> None:
+    class Sleeper(Numbers):
+        async def apply(self, command: bytes) -> bytes:
+            await asyncio.sleep(float(command))
+            return b""
+
+    # The deadline passes during the second of three windows.
+    window = [b"1.1"] + [b"0"] * 1023
+    async with (
+        one_node(tmp_path, Sleeper()) as raft,
+        RaftServiceClient.connect(raft.addr, session=True) as client,
+    ):
+        await client.propose(b"0", timeout=TIMEOUT)
+        outcomes = await client.propose_many(window * 3, timeout=2, return_exceptions=True)
+
+    assert isinstance(outcomes[-1], RaftTimeout)
+    assert len({isinstance(outcome, Overloaded) for outcome in outcomes}) == 1
+
+
+async def test_a_long_batch_that_misses_its_deadline_is_reported_as_overload(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Numbers()) as raft:
+        # A pause of the machine looks like one slow command.
+        for seconds in (1, 2, 4, 8):
+            await raft.propose(b"-1", timeout=TIMEOUT)
+            with pytest.raises(RaftTimeout):
+                await raft.propose_many([b"1"] * 140 * seconds, timeout=seconds)
+            await raft.propose(b"-1", timeout=TIMEOUT)
+            if raft.status.overloaded:
+                return
+    pytest.fail("the node never reported overload")
+
+
+@pytest.mark.parametrize("store", [Numbers, Shop])
+@pytest.mark.parametrize("role", ["leader", "follower"])
+async def test_close_commits_the_writes_that_await_admission(tmp_path: Path, store: Any, role: str) -> None:
+    async def commits_all(directory: Path) -> bool:
+        async with LoopCluster(store, directory) as cluster:
+            raft = (cluster.leader if role == "leader" else cluster.followers[0]).raft
+
+            async def write(number: int) -> object:
+                if store is Shop:
+                    return await raft.within(TIMEOUT).call(Shop.order, number)
+                return await raft.propose(b"%d" % number, timeout=TIMEOUT)
+
+            writes = [asyncio.ensure_future(write(number)) for number in range(200 if store is Numbers else 80)]
+            await writes[0]
+            await raft.close()
+            outcomes = await asyncio.gather(*writes, return_exceptions=True)
+            return all(outcome.committed for outcome in outcomes if isinstance(outcome, RaftError))
+
+    # A node waits for only an election timeout, which a pause of the machine can use up.
+    assert await commits_all(tmp_path / "1") or await commits_all(tmp_path / "2")
+
+
 async def test_the_excess_of_sql_writes_is_rejected_and_never_applied(tmp_path: Path) -> None:
     def add_work(connection: Any) -> None:
         connection.create_function("work", 0, lambda: time.sleep(4 * COST_S))

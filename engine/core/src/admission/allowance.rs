@@ -14,6 +14,8 @@ const REFILL_SLICES: f64 = 1.4;
 /// one that was just in flight and applied. This holds for each caller, and for all together.
 const FIRST_BURST_COMMANDS: f64 = 16.0;
 const RAMP_FACTOR: f64 = 4.0;
+/// Beyond this many commands, each counts only half as much.
+const STEEP_RAMP_COMMANDS: f64 = 64.0;
 /// A command is exempt from that if its timeout is shorter than this many batches, which the ramp could use up.
 const RAMP_BATCHES: u64 = 8;
 /// An admitted command must meet its deadline even if the work takes this much longer than estimated.
@@ -46,8 +48,8 @@ pub(crate) enum Decision {
 /// A caller's place in the order of turns. The least goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Turn {
-    /// The rest of a group that already has a decision.
-    RestOfGroup,
+    /// The rest of a group that already has a decision, or the commands of a closing member.
+    Decided,
     Renewals,
     Light,
     /// The caller's recent work, in steps.
@@ -112,12 +114,13 @@ impl AdmissionControl {
     }
 
     fn ramp_room(&self, traffic: Option<&Traffic>) -> f64 {
-        if self.skips_ramp || self.is_leader_slow || self.excused_work > 0.0 {
+        if self.is_leader_slow || self.excused_work > 0.0 {
             return f64::INFINITY;
         }
         let Some(traffic) = traffic else { return FIRST_BURST_COMMANDS };
         let applied = traffic.proven_count(self.now, self.ramp_period());
-        FIRST_BURST_COMMANDS + RAMP_FACTOR * applied - traffic.unapplied_count as f64
+        let counted = (applied + applied.min(STEEP_RAMP_COMMANDS)) / 2.0;
+        FIRST_BURST_COMMANDS + RAMP_FACTOR * counted - traffic.unapplied_count as f64
     }
 }
 
@@ -158,21 +161,27 @@ impl Allowance<'_> {
         decision
     }
 
-    /// The time that a caller's next command may need from now, with a margin.
-    fn time_needed(&mut self, caller: Caller) -> Work {
-        let work = self.ahead + self.room_of(caller).cost;
+    /// The time that a command of this cost may need from now, with a margin.
+    fn time_needed(&self, cost: Work) -> Work {
+        let work = self.ahead + cost;
         self.control.backlog.commit_latency.get() as Work + SAFETY_FACTOR * work
     }
 
     /// Whether the work ahead of a command may make it miss its deadline. It then loses nothing by waiting in the queue,
     /// where it can still fail as not committed.
     pub fn may_be_late(&mut self, command: Candidate) -> bool {
-        self.ahead > 0.0 && command.time_left.is_some_and(|left| self.time_needed(command.caller) > left as Work)
+        let cost = self.room_of(command.caller).cost;
+        self.may_exceed(command.time_left, cost)
+    }
+
+    fn may_exceed(&self, time_left: Option<Micros>, cost: Work) -> bool {
+        self.ahead > 0.0 && time_left.is_some_and(|left| self.time_needed(cost) > left as Work)
     }
 
     fn decide(&mut self, command: Candidate) -> Decision {
         let Candidate { caller, timeout, time_left, group, is_forwarded } = command;
-        if group != NO_GROUP && self.room_of(caller).group == group {
+        let CallerRoom { cost, ramp_room, group: last_group, .. } = *self.room_of(caller);
+        if group != NO_GROUP && last_group == group {
             return Decision::Admit;
         }
         if let Some(decision) = self.control.groups.decision(caller, group) {
@@ -183,11 +192,10 @@ impl Allowance<'_> {
             return Decision::Admit;
         }
 
-        let ramp_room = self.room_of(caller).ramp_room;
-        let may_be_late = self.may_be_late(command);
+        let may_be_late = self.may_exceed(time_left, cost);
         let catch_up = if is_forwarded || self.control.is_leader_slow { 0.0 } else { self.control.excused_work };
         let awaits_catch_up =
-            catch_up > 0.0 && time_left.is_some_and(|left| self.time_needed(caller) + catch_up > left as Work);
+            catch_up > 0.0 && time_left.is_some_and(|left| self.time_needed(cost) + catch_up > left as Work);
         let ramps = timeout.is_none_or(|timeout| timeout >= self.control.batch_delay().saturating_mul(RAMP_BATCHES));
 
         if self.is_used_up() || may_be_late || (ramps && self.ramp_room <= 0.0) {

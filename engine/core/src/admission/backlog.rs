@@ -12,6 +12,9 @@ const FIRST_COST: Work = 1000.0;
 const USAGE_PERIOD_US: Micros = 2_000_000;
 /// The depth is only tracked for the logged commands of one caller.
 const ANY_DEPTH: u64 = u64::MAX;
+/// A batch restarts the ramp if it takes this long, and that many times its estimate.
+const MIN_OVERRUN_WORK: Work = 500_000.0;
+const OVERRUN_FACTOR: f64 = 4.0;
 /// How often idle callers are forgotten.
 const CLEANUP_INTERVAL_US: Micros = 30_000_000;
 
@@ -189,6 +192,10 @@ impl Backlog {
             self.callers.entry(run.caller).or_default().applied(now, period, run.count, depth, share);
         }
         self.total.applied(now, period, count, ANY_DEPTH, measured);
+        if measured.is_some_and(|work| work > MIN_OVERRUN_WORK.max(OVERRUN_FACTOR * estimated)) {
+            // The rest of the backlog was admitted on the same estimate, so nothing may join it.
+            self.total.applied_count = RecentSum::default();
+        }
         self.unapplied_work = if self.unapplied.is_empty() { 0.0 } else { self.unapplied_work - estimated };
         self.forget_idle_callers(now);
         estimated

@@ -9,8 +9,10 @@ use crate::clock::Micros;
 const STALL_PER_COMMAND_US: Micros = 200_000;
 /// The limit of that time for a large batch.
 const MAX_STALL_US: Micros = 1_200_000;
+/// A batch that has reported progress this often is not slow because of one command.
+const MANY_PROGRESS_REPORTS: u32 = 3;
 
-/// Returns for how long a batch counts as load. Further time is put down to one slow command or a pause.
+/// Returns for how long a batch without progress counts as load. Further time is put down to one slow command or a pause.
 pub(super) fn stall_limit(count: u64, previous_duration: Micros) -> Micros {
     let by_count = count.saturating_mul(STALL_PER_COMMAND_US).min(MAX_STALL_US);
     by_count.max(previous_duration.saturating_mul(2))
@@ -31,11 +33,23 @@ pub(super) struct Sample {
     pub latency: Micros,
 }
 
+/// What the state machine has reported during the first batch.
+#[derive(Default)]
+struct Progress {
+    reports: u32,
+    /// For how long the batch had run at the last report.
+    reported_after: Micros,
+    /// How much of its time has counted as load.
+    load: Micros,
+}
+
 #[derive(Default)]
 pub(crate) struct MachineMeter {
     batches: VecDeque<Batch>,
     /// For how long the first batch has run, without pauses for snapshots.
     running_for: Micros,
+    progress: Progress,
+    progress_index: u64,
     previous_duration: Micros,
     observed_at: Micros,
     finished_at: Micros,
@@ -57,9 +71,28 @@ impl MachineMeter {
         let was_paused = std::mem::replace(&mut self.was_paused, is_paused);
         let Some(batch) = self.batches.front().filter(|_| !was_paused) else { return 0 };
 
-        let until_stall = stall_limit(batch.count, self.previous_duration).saturating_sub(self.running_for);
+        let until_stall = stall_limit(batch.count, self.previous_duration).saturating_sub(self.time_without_progress());
         self.running_for = self.running_for.saturating_add(elapsed);
-        elapsed.min(until_stall)
+        let load = elapsed.min(until_stall);
+        self.progress.load = self.progress.load.saturating_add(load);
+        load
+    }
+
+    /// Notes the last index that the state machine has reported from within a batch.
+    pub(super) fn note_progress(&mut self, index: u64) {
+        if std::mem::replace(&mut self.progress_index, index) != index && !self.batches.is_empty() {
+            self.progress.reports = self.progress.reports.saturating_add(1);
+            self.progress.reported_after = self.running_for;
+        }
+    }
+
+    fn time_without_progress(&self) -> Micros {
+        self.running_for.saturating_sub(self.progress.reported_after)
+    }
+
+    /// Whether the current batch takes long although it advances.
+    pub(super) fn has_many_costly_commands(&self) -> bool {
+        self.progress.reports >= MANY_PROGRESS_REPORTS && self.time_without_progress() < MAX_STALL_US
     }
 
     /// Removes the batches up to `applied_index`.
@@ -69,7 +102,8 @@ impl MachineMeter {
         let finished = self.batches.partition_point(|batch| batch.last_index <= applied_index);
         let count = self.batches.drain(..finished).map(|batch| batch.count).sum();
 
-        let duration = self.running_for.min(stall_limit(count, self.previous_duration));
+        let load = std::mem::take(&mut self.progress).load;
+        let duration = self.running_for.min(stall_limit(count, self.previous_duration)).max(load);
         self.previous_duration = std::mem::take(&mut self.running_for);
         self.finished_at = now;
         self.cost.add(now, duration as Work, count);

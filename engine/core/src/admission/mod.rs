@@ -18,10 +18,13 @@ mod groups;
 mod majority;
 mod meter;
 
+use std::collections::BTreeMap;
+
 use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
+use crate::types::cluster::NodeId;
 use crate::types::request::Group;
 pub(crate) use allowance::{Allowance, Candidate, Decision, Turn};
 use backlog::Backlog;
@@ -118,8 +121,8 @@ pub(crate) struct AdmissionControl {
     /// Whether the last round belonged to a transaction (S36, transactions).
     follows_transaction: bool,
     suspended_until: Micros,
-    /// Set when this node begins to stop, which leaves no time for the ramp.
-    pub skips_ramp: bool,
+    /// Until when the commands of each member's own application do not wait.
+    exempt_until: BTreeMap<NodeId, Micros>,
 }
 
 impl AdmissionControl {
@@ -134,6 +137,7 @@ impl AdmissionControl {
         let now = local.now;
         let elapsed = now.saturating_sub(std::mem::replace(&mut self.now, now));
         let own_load = self.meter.advance(now, local.config.machine_paused);
+        self.meter.note_progress(local.config.machine_progress);
         if !self.follows_transaction {
             let load = if self.is_majority_loaded() { elapsed } else { own_load };
             self.load_time = self.load_time.saturating_add(load);
@@ -202,6 +206,22 @@ impl AdmissionControl {
         self.suspended_until = self.now.saturating_add(SUSPENSION_US);
     }
 
+    /// Admits all commands of a member's own application for a while.
+    pub fn exempt(&mut self, member: NodeId, until: Micros) {
+        self.exempt_until.insert(member, until);
+    }
+
+    pub fn is_exempt(&self, member: NodeId) -> bool {
+        self.exempt_until.get(&member).is_some_and(|until| self.now < *until)
+    }
+
+    /// Notes that a logged command has missed its deadline on this leader. That is overload if too much was admitted.
+    pub fn note_late_result(&mut self, now: Micros) {
+        if self.meter.has_many_costly_commands() && !self.is_leader_slow {
+            self.status.note_rejection(now);
+        }
+    }
+
     /// Records a round outside a transaction. `answered` has the caller of each command that needed no entry.
     pub fn round_ended(&mut self, began_at: Micros, accepted: u64, answered: &[Caller]) {
         let count = accepted.saturating_add(answered.len() as u64);
@@ -225,6 +245,11 @@ impl AdmissionControl {
     pub fn transaction_ran(&mut self) {
         self.backlog.forget_usage();
         self.follows_transaction = true;
+    }
+
+    /// The estimated time to apply one command for each of these callers.
+    pub fn work_of(&self, callers: impl Iterator<Item = Caller>) -> Micros {
+        callers.map(|caller| self.backlog.cost(caller)).sum::<Work>() as Micros
     }
 
     pub fn is_leader_slow(&self) -> bool {

@@ -56,8 +56,8 @@ impl Core {
         self.follow_leadership();
         let waiting = self.requests.uncommitted_bytes().saturating_add(self.prepare.held_bytes());
         self.observe_load();
-        let last_index = self.consensus.last_index();
-        let route = self.prepare.route_forward(&self.local, &self.peers, &self.pipeline, last_index, from, &forward);
+        let log = (self.consensus.last_index(), self.requests.uncommitted_bytes());
+        let route = self.prepare.route_forward(&self.local, &self.peers, &self.pipeline, log, from, &forward);
         let outcome = match route {
             _ if self.is_over_budget && waiting >= self.local.config.max_proposal_size => Err(Error::not_done(
                 ErrorCode::Overloaded,

@@ -6,9 +6,9 @@ use crate::graceful_stop::{has_uncommitted_commands, majority_stays, stopping_er
 use crate::types::request::{Reply, Token};
 
 impl Core {
-    /// Whether a graceful stop has begun. It cannot be undone.
+    /// Whether a graceful stop is announced. It cannot be undone.
     pub fn is_stopping(&self) -> bool {
-        self.stop.is_some()
+        self.stop.as_ref().is_some_and(GracefulStop::is_announced)
     }
 
     pub(super) fn is_sealed(&self) -> bool {
@@ -17,19 +17,25 @@ impl Core {
 
     /// Begins a graceful stop. Once the request has succeeded, a snapshot covers every command in this node's log.
     pub fn prepare_stop(&mut self, token: Token, timeout: Option<Micros>) {
-        if let Some(error) = self.local.not_serving().or(self.is_stopping().then(|| stopping_error(self.local.id))) {
+        if let Some(error) = self.local.not_serving().or(self.stop.is_some().then(|| stopping_error(self.local.id))) {
             return self.requests.answer(token, Err(error));
         }
         // The commands that were submitted earlier in this turn still get their chance.
-        self.prepare.admission.skips_ramp = true;
         self.send_session_commands();
         self.flush_proposals();
-        if !self.prepare.has_held_for_round(&self.local, &self.peers, &self.pipeline) {
-            self.run_prepare_step();
-        }
+        self.begin_closing();
+
         self.note_planned_stop();
         self.stop = Some(GracefulStop::begin(&self.local, token, timeout));
+        self.announce_stop();
         self.snapshots.keep_log_for_restart();
+    }
+
+    fn announce_stop(&mut self) {
+        let awaits_rounds = self.stop.is_some() && self.awaits_rounds();
+        if let Some(stop) = self.stop.as_mut().filter(|stop| !stop.is_announced()) {
+            stop.announce(&self.local, awaits_rounds);
+        }
     }
 
     fn machine_progress(&self) -> MachineProgress {
@@ -43,6 +49,7 @@ impl Core {
     }
 
     pub(super) fn advance_stop(&mut self) {
+        self.announce_stop();
         if !self.is_stopping() {
             return;
         }

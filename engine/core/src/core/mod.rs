@@ -3,6 +3,7 @@
 mod admin;
 mod admission;
 mod canary;
+mod closing;
 mod cluster;
 mod committed;
 mod divergence;
@@ -84,6 +85,7 @@ pub struct Core {
 
     pub(crate) failover: Failover,
     pub(crate) stop: Option<GracefulStop>,
+    closing: Option<closing::Closing>,
     pub(crate) sealed_members: SealedMembers,
     pub(crate) writes: PendingWrites,
     pub(crate) fetches: Fetches,

@@ -96,6 +96,7 @@ impl Core {
         let (count, bytes, sizes) = self.requests.unsent_sizes();
         if self.prepare.needs_round(&self.local, &self.peers, &self.pipeline, count, bytes, sizes)
             || self.requests.has_unsent_retry()
+            || self.requests.may_split_unsent_group(&self.local, bytes)
             || !self.prepare.admits_all(self.consensus.last_index(), self.requests.unsent_commands(&self.local))
         {
             self.prepare.hold_unsent(&self.local, &mut self.requests);

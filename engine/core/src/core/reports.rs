@@ -14,6 +14,10 @@ impl Core {
         if self.local.failed.is_none() && self.peers.listens_to(&self.local, &self.consensus, from) {
             self.snapshots.archive_position.advance_to(report.archive_position);
             self.transfers.ranking.backoff.adopt_if_newer(self.local.now, report.backoff.unwrap_or_default());
+            // This comes first, because a leader logs nothing once it knows that its majority is stopping.
+            if report.is_leaving() {
+                self.admit_before_close(from);
+            }
             self.peers.receive_report(&self.local, from, report);
             self.observe_members();
             if self.peers.is_stopping(from) {
@@ -58,6 +62,7 @@ impl Core {
             release: release_report(&self.local, &self.peers).map(Box::new),
             needs_entries: is_archived || self.requests.awaits_entries(),
             is_stopping: self.is_stopping(),
+            is_closing: self.is_closing(),
             archive_position: archive_position.index(),
             dropped_index: dropped.index,
             dropped_in_term: dropped.leader_term,

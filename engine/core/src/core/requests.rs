@@ -18,7 +18,17 @@ impl Core {
     /// Completes the requests whose deadline has passed.
     pub fn expire(&mut self) {
         let follows_log = self.follows_log();
-        self.requests.end_overdue(&self.local, &self.consensus, &self.peers, &self.writes, &self.pipeline, follows_log);
+        let had_entry = self.requests.end_overdue(
+            &self.local,
+            &self.consensus,
+            &self.peers,
+            &self.writes,
+            &self.pipeline,
+            follows_log,
+        );
+        if had_entry && self.is_leader() {
+            self.prepare.admission.note_late_result(self.local.now);
+        }
     }
 
     /// Ends a request to become a member, because the driver has learnt that it cannot succeed.

@@ -221,6 +221,7 @@ impl Core {
             last_leader: (0, 0),
             failover: Default::default(),
             stop: None,
+            closing: None,
             sealed_members: Default::default(),
             writes: PendingWrites::new(term, hard_state, log.cluster.index),
             fetches: Default::default(),

@@ -151,7 +151,8 @@ impl Core {
 
     /// Returns why this node will not get the newest entries, so that calls must go to another member.
     fn not_following(&self) -> Option<Error> {
-        match self.is_stopping() {
+        // A closing leader still serves its open transaction.
+        match self.is_stopping() || (self.is_closing() && !self.is_leader()) {
             true => Some(stopping_error(self.local.id)),
             false => self.disk.not_serving(&self.local, &self.consensus),
         }
@@ -169,6 +170,11 @@ impl Core {
     pub fn propose(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
         let first = self.requests.next_number();
         let group = if proposals.len() > 1 { group_id(self.local.start, first) } else { NO_GROUP };
+        if group != NO_GROUP {
+            if let Err(error) = self.requests.check_group_room(&self.local, &proposals) {
+                return proposals.iter().for_each(|(token, _)| self.requests.answer(*token, Err(error.clone())));
+            }
+        }
         self.propose_each(proposals, timeout);
         self.requests.set_source(first, Source { client: 0, group });
     }

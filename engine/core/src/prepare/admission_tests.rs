@@ -147,14 +147,59 @@ fn s39_a_pause_for_a_snapshot_is_no_overload() {
 }
 
 #[test]
-fn s39_a_graceful_stop_gives_each_waiting_command_a_definite_outcome() {
+fn s39_a_graceful_stop_completes_the_waiting_commands() {
     let mut leader = Leader::new(1);
     leader.core.propose_each((1..=200).map(|token| (token, "x".into())).collect(), None);
     leader.core.prepare_stop(201, None);
     leader.run_for(10 * SECOND);
 
-    assert!(leader.index(50).is_some() && leader.results.len() == 201);
-    assert!(leader.results.values().filter_map(|it| it.as_ref().err()).all(|it| it.committed == Committed::No));
+    assert!((1..=201).all(|token| leader.results[&token].is_ok()));
+}
+
+#[test]
+fn s39_the_limits_of_a_node_do_not_split_a_group() {
+    for setting in [(10_000, 1 << 20, 1000), (1 << 20, 10_000, 1000), (1 << 20, 1 << 20, 10)] {
+        let mut leader = Leader::new(1);
+        let config = &mut leader.core.local.config;
+        (config.max_pending_bytes, config.max_uncommitted_size, config.max_pending_proposals) = setting;
+        let tokens = |group: u64| group * 4..group * 4 + 4;
+        for group in 1..=4 {
+            leader.core.propose(tokens(group).map(|token| (token, vec![0; 1000].into())).collect(), None);
+        }
+        leader.run_for(2 * SECOND);
+
+        let mut counts: Vec<_> = (1..=4).map(|group| tokens(group).filter_map(|it| leader.index(it)).count()).collect();
+        counts.dedup();
+        assert_eq!((counts, leader.results.len()), (vec![4, 0], 16), "{setting:?}");
+    }
+}
+
+#[test]
+fn s39_a_full_queue_does_not_split_a_forwarded_group() {
+    let mut core = leader(3, true);
+    core.local.config.max_uncommitted_size = 1000;
+    let held = [(7, 2000), (7, 1), (8, 900), (8, 900)].map(|(group, size)| {
+        let mut piece = forward([(0, size)]);
+        piece.proposals[0].group = group;
+        core.prepare.hold_forward(&core.local, &core.requests, 2, piece).unwrap();
+        core.prepare.held.len()
+    });
+    assert_eq!(held, [0, 0, 1, 2]);
+}
+
+#[test]
+fn s39_a_long_batch_is_overload_only_if_it_advances() {
+    for advances in [false, true] {
+        let mut leader = Leader::new(1);
+        leader.core.propose((1..=300).map(|token| (token, "x".into())).collect(), Some(3 * SECOND));
+        leader.core.submit(301, Request::Propose("waits".into()), Some(6 * SECOND));
+        for step in 1..=24 {
+            leader.core.local.config.machine_progress += u64::from(advances);
+            leader.run_for(SECOND / 4);
+            assert_eq!(leader.core.status().overloaded, advances && step > 12, "{step}");
+        }
+        assert_eq!(leader.results[&301].as_ref().unwrap_err().is_overload_timeout(), advances);
+    }
 }
 
 #[test]

@@ -165,6 +165,10 @@ impl HeldCommands {
         self.ready.get(&caller)?.first().copied()
     }
 
+    pub fn newest_of(&self, caller: Caller) -> Option<&Held> {
+        self.get(*self.ready.get(&caller)?.last()?)
+    }
+
     pub fn oldest_ready(&self) -> Option<&Held> {
         self.get(self.heads().map(|(_, ticket)| ticket).min()?)
     }

@@ -126,6 +126,11 @@ impl PrepareStep {
         self.held.bytes()
     }
 
+    /// The estimated time to apply all held commands.
+    pub fn held_work(&self) -> Micros {
+        self.admission.work_of(self.held.iter().map(|command| command.caller))
+    }
+
     /// The bytes of the commands that the state machine is judging.
     pub fn round_bytes(&self) -> u64 {
         self.round.as_ref().map_or(0, |round| round.bytes)

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::held::{Held, Waiter};
+use super::turns::is_exempt;
 use super::unlogged::Answer;
 use super::{has_prepare_format, PrepareStep};
 use crate::admission::Caller;
@@ -60,6 +61,30 @@ fn caller_of(local: &Local, node: NodeId, source: Source, session: Option<u64>, 
 }
 
 impl PrepareStep {
+    /// Decides whether `count` commands from one source may enter the queue. The decision on the first commands of a
+    /// member's group holds for the rest, which that member's `max_pending_bytes` bounds.
+    fn decide_room(
+        &mut self,
+        local: &Local,
+        uncommitted_bytes: u64,
+        caller: Caller,
+        source: Source,
+        count: u64,
+        bytes: u64,
+    ) -> Result<()> {
+        let Some(group) = source.member_group() else {
+            return self.check_held_limits(local, uncommitted_bytes, caller, count, bytes);
+        };
+        if let Some(decision) = self.admission.groups.decision(caller, group) {
+            return decision.clone();
+        }
+        if self.held.newest_of(caller).is_some_and(|command| command.source.group == group) {
+            return Ok(());
+        }
+        self.check_held_limits(local, uncommitted_bytes, caller, count, bytes)
+            .inspect_err(|error| self.admission.groups.record(caller, group, Err(error)))
+    }
+
     /// Checks that the queue has room for `count` more commands of one caller.
     fn check_held_limits(
         &self,
@@ -119,7 +144,7 @@ impl PrepareStep {
         let uncommitted_bytes = requests.uncommitted_bytes();
         requests.hand_over_unsent(local, self.term, |request, payload, source, timeout| {
             let caller = caller_of(local, local.id, source, payload.place.map(|place| place.session), &payload.data);
-            self.check_held_limits(local, uncommitted_bytes, caller, 1, payload.data.len() as u64)?;
+            self.decide_room(local, uncommitted_bytes, caller, source, 1, payload.data.len() as u64)?;
             self.hold(local, payload, source, caller, timeout, Waiter { origin: local.origin(request), forward: None });
             Ok(())
         });
@@ -131,7 +156,7 @@ impl PrepareStep {
         local: &Local,
         peers: &PeerTable,
         pipeline: &ApplyPipeline,
-        last_index: u64,
+        (last_index, uncommitted_bytes): (u64, u64),
         from: NodeId,
         forward: &Forward,
     ) -> ForwardRoute {
@@ -141,7 +166,8 @@ impl PrepareStep {
         }
 
         let sizes = proposals.iter().map(|proposal| proposal.data.len() as u64);
-        if self.needs_round(local, peers, pipeline, proposals.len() as u64, sizes.clone().sum(), sizes) {
+        let bytes = sizes.clone().sum();
+        if self.needs_round(local, peers, pipeline, proposals.len() as u64, bytes, sizes) {
             // Without the format, the sender may run a release that expects a single answer.
             return if has_prepare_format(local) { ForwardRoute::Queue } else { ForwardRoute::Later };
         }
@@ -152,7 +178,9 @@ impl PrepareStep {
         let has_retry = proposals.iter().any(|it| it.place.is_some_and(|place| place.retry));
         let commands = proposals.iter().filter_map(|proposal| forwarded_candidate(from, proposal));
         let is_admitted = self.admits_all(last_index, commands);
-        if can_wait && (has_retry || !is_admitted) {
+        let may_split_group = uncommitted_bytes.saturating_add(bytes) > local.config.max_uncommitted_size
+            && proposals.iter().any(|it| Source::of(it).member_group().is_some());
+        if can_wait && (has_retry || may_split_group || !is_admitted) {
             ForwardRoute::Queue
         } else if is_admitted {
             ForwardRoute::Log
@@ -176,10 +204,11 @@ impl PrepareStep {
         let caller_of = |proposal: &ForwardedProposal| {
             caller_of(local, from, Source::of(proposal), proposal.place.map(|place| place.session), &proposal.data)
         };
-        for run in forward.proposals.chunk_by(|a, b| caller_of(a) == caller_of(b)) {
-            let Some(caller) = run.first().map(caller_of) else { continue };
+        for run in forward.proposals.chunk_by(|a, b| caller_of(a) == caller_of(b) && a.group == b.group) {
+            let Some(first) = run.first() else { continue };
+            let (caller, source) = (caller_of(first), Source::of(first));
             let bytes = run.iter().map(size).sum();
-            let room = self.check_held_limits(local, requests.uncommitted_bytes(), caller, run.len() as u64, bytes);
+            let room = self.decide_room(local, requests.uncommitted_bytes(), caller, source, run.len() as u64, bytes);
             for proposal in run {
                 let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };
                 let waiter = Waiter { origin, forward: Some(forward.number) };
@@ -264,11 +293,13 @@ impl PrepareStep {
     /// Fails the commands that are still queued at their deadline.
     pub(super) fn expire_held(&mut self, local: &Local) {
         while let Some((ticket, command)) = self.held.pop_expired(local.now) {
+            let is_admitted =
+                matches!(self.admission.groups.decision(command.caller, command.source.group), Some(Ok(())));
             let text = match self.spanning.is_some_and(|spanning| spanning.ticket == Some(ticket)) {
                 true => {
                     "the command timed out while its changes were replicated, and was not committed; raise its timeout"
                 }
-                false if self.admission.has_waited_for_load(command.arrival) => {
+                false if !is_admitted && self.admission.has_waited_for_load(command.arrival) => {
                     self.reject_for_overload(local, command);
                     continue;
                 }
@@ -282,10 +313,10 @@ impl PrepareStep {
         }
     }
 
-    /// Fails the commands of stopping members that have had their chance. Such a member waits for a work timeout, and
-    /// would then have to report an unknown outcome (S41, graceful stop). Called on every tick.
+    /// Fails the commands of closing members that are neither exempt nor admitted in time. Such a member waits for a
+    /// work timeout, and would then have to report an unknown outcome. Called on every tick.
     pub(crate) fn reject_held_of_stopping(&mut self, local: &Local, peers: &PeerTable) {
-        let stopping_start = |id| peers.report(id).filter(|report| report.is_stopping).map(|report| report.start);
+        let stopping_start = |id| peers.report(id).filter(|report| report.is_leaving()).map(|report| report.start);
         if !local.cluster.member_ids().any(|id| stopping_start(id).is_some()) {
             return;
         }
@@ -294,7 +325,8 @@ impl PrepareStep {
         let running = self.spanning.and_then(|spanning| spanning.ticket);
         let is_stopping = |waiter: &Waiter| stopping_start(waiter.origin.node) == Some(waiter.origin.start);
         let due = self.held.queued().filter(|(ticket, command)| {
-            command.arrival.at <= arrived_by && Some(*ticket) != running && command.waiters.iter().all(is_stopping)
+            let goes_next = Some(*ticket) == running || (is_exempt(&self.admission, command) && !self.offers_all());
+            command.arrival.at <= arrived_by && !goes_next && command.waiters.iter().all(is_stopping)
         });
         let tickets = due.map(|(ticket, _)| ticket).collect();
         for waiter in self.held.remove_all(tickets).into_iter().flat_map(|command| command.waiters) {

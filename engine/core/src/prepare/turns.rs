@@ -16,8 +16,16 @@ use crate::requests::Requests;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::prepare::PrepareMode;
 
-fn has_decided_group(control: &AdmissionControl, held: &HeldCommands, ticket: Ticket) -> bool {
-    held.get(ticket).is_some_and(|command| control.groups.decision(command.caller, command.source.group).is_some())
+/// Whether a command is from the application of a member that is closing.
+pub(super) fn is_exempt(control: &AdmissionControl, command: &Held) -> bool {
+    !command.source.is_client() && command.waiters.iter().any(|waiter| control.is_exempt(waiter.origin.node))
+}
+
+/// Whether a command's fate does not depend on the room in the log.
+fn is_decided(control: &AdmissionControl, held: &HeldCommands, ticket: Ticket) -> bool {
+    held.get(ticket).is_some_and(|command| {
+        control.groups.decision(command.caller, command.source.group).is_some() || is_exempt(control, command)
+    })
 }
 
 /// One pass over the queue. It takes out each command that it has decided on.
@@ -38,8 +46,7 @@ impl Selection<'_> {
     /// Serves the callers with the least recent work first. `is_wanted` removes a command if it returns false.
     fn run(&mut self, held: &mut HeldCommands, is_wanted: impl Fn(&mut HeldCommands, Ticket) -> bool) {
         let with_turn = |(caller, ticket)| {
-            let is_rest = has_decided_group(self.control, held, ticket);
-            let turn = if is_rest { Turn::RestOfGroup } else { self.allowance.turn(caller) };
+            let turn = if is_decided(self.control, held, ticket) { Turn::Decided } else { self.allowance.turn(caller) };
             Reverse((turn, ticket, caller))
         };
         let mut turns: BinaryHeap<_> = held.heads().map(with_turn).collect();
@@ -52,9 +59,14 @@ impl Selection<'_> {
                     Some(Decision::Admit) | None => {}
                 }
             }
-            // A heavy caller keeps its turn for this pass. Batches with few callers show what each one's commands cost.
-            let turn = if matches!(turn, Turn::Heavy(_)) { Turn::Heavy(0) } else { self.allowance.turn(caller) };
-            turns.extend(held.head_of(caller).map(|ticket| Reverse((turn, ticket, caller))));
+            let Some(next) = held.head_of(caller) else { continue };
+            let turn = match turn {
+                Turn::Decided if is_decided(self.control, held, next) => Turn::Decided,
+                // A heavy caller keeps its turn for this pass. Batches with few callers show what each one's commands cost.
+                Turn::Heavy(_) => Turn::Heavy(0),
+                _ => self.allowance.turn(caller),
+            };
+            turns.push(Reverse((turn, next, caller)));
         }
     }
 
@@ -62,6 +74,7 @@ impl Selection<'_> {
     fn decide(&mut self, held: &mut HeldCommands, caller: Caller, first: Ticket) -> Option<Decision> {
         let Some(command) = held.get(first) else { return Some(Decision::CallerWaits) };
         let arrival = command.arrival;
+        let is_exempt = is_exempt(self.control, command);
         let group = command.source.group;
         let is_forwarded = command.waiters.last().is_some_and(|waiter| waiter.forward.is_some());
         let end = if self.runs_in_step { command.deadline } else { arrival.deadline() };
@@ -76,11 +89,17 @@ impl Selection<'_> {
         let candidate = Candidate { caller, timeout: arrival.timeout, time_left, group, is_forwarded };
         let is_too_late = match self.control.groups.decision(caller, group) {
             Some(decision) => decision.is_err(),
+            None if is_exempt => false,
             None => end.is_some_and(|end| self.is_too_late(held, candidate, arrival, end)),
         };
         if is_too_late {
             self.too_late.extend(held.take_group(caller));
             return None;
+        }
+
+        if is_exempt {
+            self.admitted.extend(held.take_group(caller));
+            return Some(Decision::Admit);
         }
 
         let decision = self.allowance.take(candidate);
@@ -122,7 +141,7 @@ impl PrepareStep {
     }
 
     /// Whether the state machine must see every command, because it alone knows which ones can end a wait.
-    pub(super) fn offers_all(&self) -> bool {
+    pub(crate) fn offers_all(&self) -> bool {
         self.in_transaction || self.interrupted || self.spanning.is_some() || self.held.waiting() > 0
     }
 
@@ -132,7 +151,7 @@ impl PrepareStep {
         !has_other_work
             && self.held.head_of(Caller::Renewals).is_none()
             && self.admission.allowance(last_index).is_used_up()
-            && !self.held.heads().any(|(_, ticket)| has_decided_group(&self.admission, &self.held, ticket))
+            && !self.held.heads().any(|(_, ticket)| is_decided(&self.admission, &self.held, ticket))
     }
 
     /// Takes the commands that may go next out of the queue, and fails those whose turn has come too late.

@@ -6,7 +6,7 @@ use super::operation::Operation;
 use crate::admission::{Caller, Candidate};
 use crate::clock::{answer_margin, Micros};
 use crate::types::cluster::NodeId;
-use crate::types::request::{Group, Token, FIRST_INTERNAL_TOKEN};
+use crate::types::request::{Group, Token, FIRST_INTERNAL_TOKEN, NO_GROUP};
 use crate::types::wire::ForwardedProposal;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,11 @@ impl Source {
 
     pub fn is_client(self) -> bool {
         self.client != 0
+    }
+
+    /// The group, if it is from a member's own application. Unlike a client, that does not retry what found no room.
+    pub fn member_group(self) -> Option<Group> {
+        (!self.is_client() && self.group != NO_GROUP).then_some(self.group)
     }
 
     pub fn caller(self, node: NodeId, session: Option<u64>) -> Caller {

@@ -1,8 +1,10 @@
 //! This node's proposals: their limits, the batch that a leader appends, and whether their entries are committed.
 //! A node that does not lead forwards them instead (`forward`).
 
+use bytes::Bytes;
+
 use super::operation::{Operation, ProposalPayload};
-use super::pending::{RequestState, Source};
+use super::pending::{Pending, RequestState, Source};
 use super::Requests;
 use crate::admission::Candidate;
 use crate::apply::pipeline::ApplyPipeline;
@@ -40,6 +42,23 @@ impl Requests {
             return overloaded(format!(
                 "commands of {used} bytes are pending on this node, and max_pending_bytes is {setting}"
             ));
+        }
+        Ok(())
+    }
+
+    /// Checks that all commands of a group may be pending, so that the limits do not split it.
+    pub(crate) fn check_group_room(&self, local: &Local, commands: &[(Token, Bytes)]) -> Result<()> {
+        let (mut count, mut used) = (self.pending_count(), self.bytes.all);
+        for (_, command) in commands {
+            let bytes = command.len() as u64;
+            count = count.saturating_add(1);
+            used = used.saturating_add(bytes);
+            if count > local.config.max_pending_proposals || used > limit_for(bytes, local.config.max_pending_bytes) {
+                return overloaded(format!(
+                    "with this batch, at least {count} requests of {used} bytes would be pending on this node, which \
+                     exceeds max_pending_proposals or max_pending_bytes"
+                ));
+            }
         }
         Ok(())
     }
@@ -111,9 +130,13 @@ impl Requests {
     }
 
     fn command_states(&self) -> impl Iterator<Item = RequestState> + '_ {
-        self.pending.iter().filter_map(|(_, pending)| match pending.operation {
-            Operation::Command(_) | Operation::InSession(..) | Operation::InOwnSession(_) => Some(pending.state),
-            _ => None,
+        self.commands().map(|(_, pending)| pending.state)
+    }
+
+    /// Returns the pending commands with their numbers, oldest first.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (u64, &Pending)> {
+        self.pending.iter().filter(|(_, pending)| {
+            matches!(pending.operation, Operation::Command(_) | Operation::InSession(..) | Operation::InOwnSession(_))
         })
     }
 
@@ -129,6 +152,13 @@ impl Requests {
 
     pub(crate) fn unsent_commands<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = Candidate> + 'a {
         self.unsent.iter().filter_map(|request| self.get(*request)?.candidate(local.id, local.now))
+    }
+
+    /// Whether `max_uncommitted_size` could split an unsent group. The unsent commands have at most `bytes`.
+    pub(crate) fn may_split_unsent_group(&self, local: &Local, bytes: u64) -> bool {
+        let mut unsent = self.unsent.iter().filter_map(|request| self.get(*request));
+        self.uncommitted_bytes.saturating_add(bytes) > local.config.max_uncommitted_size
+            && unsent.any(|pending| pending.source.member_group().is_some())
     }
 
     /// Whether an unsent command of a client may already be in the log.
@@ -321,7 +351,7 @@ mod tests {
         let mut core = crate::test_cores::lone_leader();
         (core.local.config.max_pending_bytes, core.local.config.max_uncommitted_size) = (2 << 20, 2 << 20);
         let sizes = [1 << 20, 1 << 20, 100 << 10, 100];
-        core.propose((1..).zip(sizes).map(|(token, size)| (token, vec![0; size].into())).collect(), None);
+        core.propose_each((1..).zip(sizes).map(|(token, size)| (token, vec![0; size].into())).collect(), None);
         let rejected: Vec<_> = core.poll().completions.iter().map(|completion| completion.token).collect();
         assert_eq!(rejected, [3]);
     }

@@ -94,6 +94,7 @@ impl Requests {
         }
     }
 
+    /// Returns whether one of the overdue requests had an entry.
     pub(crate) fn end_overdue(
         &mut self,
         local: &Local,
@@ -102,7 +103,8 @@ impl Requests {
         writes: &PendingWrites,
         pipeline: &ApplyPipeline,
         follows_log: bool,
-    ) {
+    ) -> bool {
+        let mut had_entry = false;
         while let Some(request) = self.deadlines.pop_expired(local.now) {
             let Some(pending) = self.pending.get(request) else { continue };
             if let Some(more) = still_served(local, consensus, peers, pending) {
@@ -113,6 +115,7 @@ impl Requests {
                 self.end(request, Ok(unchanged));
                 continue;
             }
+            had_entry |= matches!(pending.state, RequestState::Appended { .. });
             let committed = fate(pending);
             let leader = consensus.leader_id();
             let never_sent = pending.state == RequestState::Unsent && committed == Committed::No;
@@ -141,5 +144,6 @@ impl Requests {
             };
             self.end(request, Err(error.with_leader(peers.leader_hint(local, consensus))));
         }
+        had_entry
     }
 }

@@ -30,9 +30,10 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 13] = [
+const SET_BY_MACHINE: [&str; 14] = [
     "activate_format",
     "machine_paused",
+    "machine_progress",
     "prepare_command_size",
     "prepare_room",
     "snapshot_overhead",
@@ -251,6 +252,8 @@ settings! {
     activate_format: bool = true, boolean;
     /// Whether the state machine is paused, for example for a snapshot. Clients then use another member.
     machine_paused: bool = false, boolean;
+    /// The last index that the state machine has reported from within a long batch (S39, admission).
+    machine_progress: u64 = 0, number;
     /// Clients may not propose commands that start with these bytes. Empty if none are reserved.
     reserved_prefix: Vec<u8> = Vec::new(), hex;
     /// Commands that start with one of these renew leases, and never wait behind others (S39, admission).

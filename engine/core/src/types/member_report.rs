@@ -29,6 +29,9 @@ pub struct MemberReport {
     pub needs_entries: bool,
     #[prost(bool, tag = "8")]
     pub is_stopping: bool,
+    /// Whether it closes once its commands are committed, with or without a graceful stop (S39, admission).
+    #[prost(bool, tag = "31")]
+    pub is_closing: bool,
     /// From a leader: the start number of the receiver if that is stopping and no longer needed, and otherwise 0.
     #[prost(uint64, tag = "9")]
     pub released_start: u64,
@@ -54,6 +57,13 @@ pub struct MemberReport {
     /// Absent if the application's release has no id (S48, canary).
     #[prost(message, optional, boxed, tag = "40")]
     pub release: Option<Box<ReleaseReport>>,
+}
+
+impl MemberReport {
+    /// Whether the sender is about to close. Releases up to 0.6.0 only announce a graceful stop.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_closing || self.is_stopping
+    }
 }
 
 /// How long a member's work has waited in the last seconds.

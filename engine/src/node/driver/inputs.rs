@@ -120,6 +120,7 @@ impl Driver {
                 | "code_error"
                 | "code_notice"
                 | "machine_paused"
+                | "machine_progress"
                 | "prepare_command_size"
                 | "prepare_room"
                 | "snapshot_overhead"

@@ -1,0 +1,97 @@
+//! Gets the commands that wait for admission into the log before their node closes (S39, admission).
+
+use super::Core;
+use crate::clock::{micros, Micros};
+use crate::graceful_stop::is_majority_connected;
+use crate::requests::pending::RequestState;
+use crate::types::cluster::NodeId;
+
+/// Members that are not known to be closing are exempt only if at most this much work waits.
+const MAX_WORK_OF_OTHERS_US: Micros = 3_000_000;
+
+/// The first step of a close or of a graceful stop.
+#[derive(Clone, Copy)]
+pub(crate) struct Closing {
+    /// The node waits only for the requests before this one.
+    next_request: u64,
+    waits_until: Micros,
+}
+
+impl Core {
+    /// Whether a close or a graceful stop has begun.
+    pub fn is_closing(&self) -> bool {
+        self.closing.is_some()
+    }
+
+    /// Begins to close, and returns whether to wait for commands that are about to be committed.
+    /// Call it in every turn until it returns false, which takes at most a work timeout.
+    pub fn finish_commands_before_close(&mut self) -> bool {
+        self.begin_closing();
+        let waits = self.stop.is_none() && self.awaits_commands(self.local.core_applied);
+        if let Some(closing) = self.closing.as_mut().filter(|_| !waits) {
+            closing.waits_until = 0;
+        }
+        waits
+    }
+
+    pub(super) fn begin_closing(&mut self) {
+        if self.is_closing() {
+            return;
+        }
+        let next_request = self.requests.next_number();
+        self.closing = Some(Closing { next_request, waits_until: self.end_of_work_timeout() });
+        self.are_reports_due = true;
+        self.admit_before_close(self.local.id);
+    }
+
+    /// Whether this closing leader has commands of its own that the next rounds will log.
+    pub(super) fn awaits_rounds(&self) -> bool {
+        self.takes_proposals() && self.awaits_commands(self.consensus.last_index())
+    }
+
+    /// Whether this closing node should wait for a command that has no entry up to `index`.
+    fn awaits_commands(&self, index: u64) -> bool {
+        let Some(closing) = self.closing.filter(|it| self.local.now < it.waits_until) else { return false };
+        let can_commit = if self.is_leader() {
+            // An open transaction has its own wait (S36, transactions).
+            is_majority_connected(&self.local, &self.consensus, &self.peers) && !self.prepare.offers_all()
+        } else {
+            self.peers.is_connected(self.consensus.leader_id())
+        };
+
+        let mut commands = self.requests.commands().take_while(|(request, _)| *request < closing.next_request);
+        can_commit
+            && commands.any(|(_, command)| match command.state {
+                // A leader can tell its clients that it has not logged their commands.
+                RequestState::Forwarded { .. } => !(self.is_leader() && command.source.is_client()),
+                RequestState::Appended { index: at, .. } => at > index,
+                _ => false,
+            })
+    }
+
+    /// On a leader, admits the commands of a closing member's application, which has no other node to try.
+    /// If this leader or its majority goes with that member, the other members may be about to close too.
+    pub(super) fn admit_before_close(&mut self, closing: NodeId) {
+        if !self.is_leader() || self.prepare.admission.status.is_overloaded(self.local.now) {
+            return;
+        }
+        self.follow_leadership();
+
+        let until = self.end_of_work_timeout();
+        let Core { local, consensus, peers, prepare, .. } = self;
+        let is_running = |id| id == local.id || (peers.is_connected(id) && !peers.is_stopping(id));
+        let keeps_leading = closing != local.id && consensus.is_majority(|id| id != closing && is_running(id));
+        let exempts_all = !keeps_leading && prepare.held_work() <= MAX_WORK_OF_OTHERS_US;
+        for id in local.cluster.member_ids().filter(|id| *id == closing || exempts_all) {
+            prepare.admission.exempt(id, until);
+        }
+
+        if !self.prepare.has_held_for_round(&self.local, &self.peers, &self.pipeline) {
+            self.run_prepare_step();
+        }
+    }
+
+    fn end_of_work_timeout(&self) -> Micros {
+        self.local.now.saturating_add(micros(self.local.config.work_timeout()))
+    }
+}
