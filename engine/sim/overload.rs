@@ -241,11 +241,10 @@ fn stop(world: &mut World, node: u64) -> Token {
 fn s39_graceful_stops_complete_the_waiting_commands_of_a_member() {
     let alone = [(0, vec![0]), (1, vec![1])];
     let together = [(0, vec![2, 1, 0]), (1, vec![0, 1, 2]), (1, vec![2, 1, 0])];
-    let in_rounds = alone.clone().map(|case| (judging(), case));
-    let cases = alone.into_iter().chain(together).map(|case| (profile(), case));
-    for (profile, (writer, order)) in cases.chain(in_rounds) {
+    let in_rounds = alone.clone().map(|case| (judging(), 38, case));
+    let cases = alone.into_iter().chain(together).map(|case| (profile(), 90, case));
+    for (profile, count, (writer, order)) in cases.chain(in_rounds) {
         let (mut world, nodes) = cluster(profile);
-        let count = if order.len() == 1 { 200 } else { 90 };
         let mut tokens: Vec<_> = (0..count).map(|_| propose(&mut world, nodes[writer], COST, None)).collect();
         world.run_for(SECOND);
         for stopping in &order {
@@ -271,11 +270,10 @@ fn s39_a_stopping_leader_leaves_another_members_import_to_its_successor() {
 }
 
 #[test]
-fn s39_an_overloaded_leader_rejects_the_backlog_of_a_stopping_member() {
+fn s39_a_long_backlog_of_a_stopping_member_gets_definite_outcomes() {
     for stopping in 0..2 {
         let (mut world, nodes) = cluster(profile());
-        offer(&mut world, [load(nodes[2], 100, COST)], 8, 0);
-        let tokens: Vec<_> = (0..200).map(|_| propose(&mut world, nodes[stopping], COST, None)).collect();
+        let tokens: Vec<_> = (0..500).map(|_| propose(&mut world, nodes[stopping], COST, None)).collect();
         world.run_for(SECOND);
         let stop = stop(&mut world, nodes[stopping]);
 

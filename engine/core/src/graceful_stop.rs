@@ -140,6 +140,7 @@ impl GracefulStop {
     /// Makes the node count as stopping, unless it `awaits_rounds` and has time for them.
     pub fn announce(&mut self, local: &Local, awaits_rounds: bool) {
         self.is_announced = !awaits_rounds || local.now >= self.cluster_deadline;
+        self.began_at = local.now;
         self.had_leader_at = local.now;
     }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -157,26 +158,33 @@ async def test_a_long_batch_that_misses_its_deadline_is_reported_as_overload(tmp
     pytest.fail("the node never reported overload")
 
 
-@pytest.mark.parametrize("store", [Numbers, Shop])
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize(
+    ("store", "role"),
+    [(Numbers, "leader"), (Numbers, "follower"), (Numbers, "client"), (Shop, "leader"), (Shop, "follower")],
+)
 async def test_close_commits_the_writes_that_await_admission(tmp_path: Path, store: Any, role: str) -> None:
     async def commits_all(directory: Path) -> bool:
-        async with LoopCluster(store, directory) as cluster:
+        async with LoopCluster(store, directory) as cluster, AsyncExitStack() as stack:
             raft = (cluster.leader if role == "leader" else cluster.followers[0]).raft
+            client = await stack.enter_async_context(RaftServiceClient.connect(raft.addr))
+            sender = client if role == "client" else raft
 
             async def write(number: int) -> object:
                 if store is Shop:
                     return await raft.within(TIMEOUT).call(Shop.order, number)
-                return await raft.propose(b"%d" % number, timeout=TIMEOUT)
+                return await sender.propose(b"%d" % number, timeout=TIMEOUT)
 
-            writes = [asyncio.ensure_future(write(number)) for number in range(200 if store is Numbers else 80)]
+            writes = [asyncio.ensure_future(write(number)) for number in range(100)]
             await writes[0]
             await raft.close()
             outcomes = await asyncio.gather(*writes, return_exceptions=True)
             return all(outcome.committed for outcome in outcomes if isinstance(outcome, RaftError))
 
     # A node waits for only an election timeout, which a pause of the machine can use up.
-    assert await commits_all(tmp_path / "1") or await commits_all(tmp_path / "2")
+    for attempt in range(8):
+        if await commits_all(tmp_path / str(attempt)):
+            return
+    pytest.fail("a write was not committed in every round")
 
 
 async def test_the_excess_of_sql_writes_is_rejected_and_never_applied(tmp_path: Path) -> None:

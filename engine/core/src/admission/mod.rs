@@ -121,7 +121,7 @@ pub(crate) struct AdmissionControl {
     /// Whether the last round belonged to a transaction (S36, transactions).
     follows_transaction: bool,
     suspended_until: Micros,
-    /// Until when the commands of each member's own application do not wait.
+    /// Until when the commands that depend on each member do not wait.
     exempt_until: BTreeMap<NodeId, Micros>,
 }
 
@@ -206,7 +206,7 @@ impl AdmissionControl {
         self.suspended_until = self.now.saturating_add(SUSPENSION_US);
     }
 
-    /// Admits all commands of a member's own application for a while.
+    /// Admits all commands that depend on a member for a while.
     pub fn exempt(&mut self, member: NodeId, until: Micros) {
         self.exempt_until.insert(member, until);
     }

@@ -6,7 +6,9 @@ use crate::graceful_stop::is_majority_connected;
 use crate::requests::pending::RequestState;
 use crate::types::cluster::NodeId;
 
-/// Members that are not known to be closing are exempt only if at most this much work waits.
+/// A member's commands are exempt only up to this much work, because all other callers wait behind them.
+const MAX_EXEMPT_WORK_US: Micros = 10_000_000;
+/// The same for a member that is not known to be closing.
 const MAX_WORK_OF_OTHERS_US: Micros = 3_000_000;
 
 /// The first step of a close or of a graceful stop.
@@ -69,10 +71,10 @@ impl Core {
             })
     }
 
-    /// On a leader, admits the commands of a closing member's application, which has no other node to try.
+    /// On a leader, admits the commands that depend on a closing member.
     /// If this leader or its majority goes with that member, the other members may be about to close too.
     pub(super) fn admit_before_close(&mut self, closing: NodeId) {
-        if !self.is_leader() || self.prepare.admission.status.is_overloaded(self.local.now) {
+        if !self.is_leader() {
             return;
         }
         self.follow_leadership();
@@ -81,9 +83,11 @@ impl Core {
         let Core { local, consensus, peers, prepare, .. } = self;
         let is_running = |id| id == local.id || (peers.is_connected(id) && !peers.is_stopping(id));
         let keeps_leading = closing != local.id && consensus.is_majority(|id| id != closing && is_running(id));
-        let exempts_all = !keeps_leading && prepare.held_work() <= MAX_WORK_OF_OTHERS_US;
-        for id in local.cluster.member_ids().filter(|id| *id == closing || exempts_all) {
-            prepare.admission.exempt(id, until);
+        for id in local.cluster.member_ids().filter(|id| *id == closing || !keeps_leading) {
+            let max_work = if id == closing { MAX_EXEMPT_WORK_US } else { MAX_WORK_OF_OTHERS_US };
+            if prepare.can_finish_commands_of(id, local.now, max_work) {
+                prepare.admission.exempt(id, until);
+            }
         }
 
         if !self.prepare.has_held_for_round(&self.local, &self.peers, &self.pipeline) {

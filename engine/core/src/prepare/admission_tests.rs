@@ -157,6 +157,17 @@ fn s39_a_graceful_stop_completes_the_waiting_commands() {
 }
 
 #[test]
+fn s39_a_stop_admits_no_backlog_that_would_miss_its_deadline() {
+    for (seconds, is_admitted) in [(3, false), (9, true)] {
+        let mut leader = Leader::new(1);
+        leader.core.propose_each((1..=150).map(|token| (token, "x".into())).collect(), Some(seconds * SECOND));
+        leader.run_for(SECOND);
+        leader.core.prepare_stop(151, None);
+        assert_eq!(leader.core.prepare.held.len() == 0, is_admitted);
+    }
+}
+
+#[test]
 fn s39_the_limits_of_a_node_do_not_split_a_group() {
     for setting in [(10_000, 1 << 20, 1000), (1 << 20, 10_000, 1000), (1 << 20, 1 << 20, 10)] {
         let mut leader = Leader::new(1);

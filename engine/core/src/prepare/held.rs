@@ -65,6 +65,13 @@ impl Held {
         self.place.is_some() && self.source.is_client()
     }
 
+    /// The member that the command depends on. A client can go elsewhere if it has a session, or has asked the leader.
+    pub fn only_route(&self) -> Option<NodeId> {
+        let waiter = self.waiters.last()?;
+        let can_move = self.source.is_client() && (self.place.is_some() || waiter.forward.is_none());
+        (!can_move).then_some(waiter.origin.node)
+    }
+
     fn add_copy(&mut self, copy: Held) {
         if let (Some(place), Some(other)) = (&mut self.place, copy.place) {
             // `first_open` stays as it is: the batch being judged may contain an earlier command of this session,

@@ -44,6 +44,7 @@ use crate::disk::admission::room_for;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
 use crate::requests::Requests;
+use crate::types::cluster::NodeId;
 use crate::types::disk::Room;
 use crate::types::entry::Entry;
 use crate::types::entry_context::{is_conf_change, Context};
@@ -126,9 +127,13 @@ impl PrepareStep {
         self.held.bytes()
     }
 
-    /// The estimated time to apply all held commands.
-    pub fn held_work(&self) -> Micros {
-        self.admission.work_of(self.held.iter().map(|command| command.caller))
+    /// Whether the held commands that depend on a member would probably take at most `max_work`, and end before the
+    /// last of their deadlines.
+    pub fn can_finish_commands_of(&self, member: NodeId, now: Micros, max_work: Micros) -> bool {
+        let commands = || self.held.iter().filter(|command| command.only_route() == Some(member));
+        let work = self.admission.work_of(commands().map(|command| command.caller));
+        let deadline = commands().map(|command| command.arrival.deadline().unwrap_or(Micros::MAX)).max();
+        work <= max_work && deadline.is_none_or(|deadline| now.saturating_add(work) <= deadline)
     }
 
     /// The bytes of the commands that the state machine is judging.

@@ -207,7 +207,7 @@ impl PrepareStep {
         for run in forward.proposals.chunk_by(|a, b| caller_of(a) == caller_of(b) && a.group == b.group) {
             let Some(first) = run.first() else { continue };
             let (caller, source) = (caller_of(first), Source::of(first));
-            let bytes = run.iter().map(size).sum();
+            let bytes = if source.member_group().is_some() { size(first) } else { run.iter().map(size).sum() };
             let room = self.decide_room(local, requests.uncommitted_bytes(), caller, source, run.len() as u64, bytes);
             for proposal in run {
                 let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };

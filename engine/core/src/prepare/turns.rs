@@ -16,9 +16,9 @@ use crate::requests::Requests;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::prepare::PrepareMode;
 
-/// Whether a command is from the application of a member that is closing.
+/// Whether a command depends on a member that is closing.
 pub(super) fn is_exempt(control: &AdmissionControl, command: &Held) -> bool {
-    !command.source.is_client() && command.waiters.iter().any(|waiter| control.is_exempt(waiter.origin.node))
+    command.only_route().is_some_and(|member| control.is_exempt(member))
 }
 
 /// Whether a command's fate does not depend on the room in the log.
