@@ -54,6 +54,9 @@ use slow_members::SlowMemberLog;
 /// delayed.
 const TURN_INPUTS: usize = 8192;
 const TURN_FRAMES: usize = 1024;
+/// How often a stopping node yields before it closes its connections. Its last answers pass through several tasks, and a
+/// client that misses one cannot know the outcome.
+const LAST_ANSWER_YIELDS: usize = 16;
 
 /// Everything that the driver is started with.
 pub(super) struct Parts {
@@ -677,6 +680,9 @@ impl Driver {
         });
         // S4 (hung disk): do not wait for the disk past the deadline. A thread stuck in I/O exits with the process.
         let all = tokio::time::timeout(patience, &mut stopped).await.is_ok();
+        for _ in 0..LAST_ANSWER_YIELDS {
+            tokio::task::yield_now().await;
+        }
         transport.shutdown().await;
         {
             let mut status = lock(&shared.status);

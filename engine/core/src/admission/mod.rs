@@ -249,7 +249,9 @@ impl AdmissionControl {
 
     /// The estimated time to apply one command for each of these callers.
     pub fn work_of(&self, callers: impl Iterator<Item = Caller>) -> Micros {
-        callers.map(|caller| self.backlog.cost(caller)).sum::<Work>() as Micros
+        // A new leader knows only what commands have cost it as a follower.
+        let inherited = self.meter.cost().filter(|_| self.backlog.total.cost.get().is_none());
+        callers.map(|caller| inherited.unwrap_or_else(|| self.backlog.cost(caller))).sum::<Work>() as Micros
     }
 
     pub fn is_leader_slow(&self) -> bool {

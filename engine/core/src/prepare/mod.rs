@@ -128,12 +128,12 @@ impl PrepareStep {
     }
 
     /// Whether the held commands that depend on a member would probably take at most `max_work`, and end before the
-    /// last of their deadlines.
+    /// last of their deadlines. False if there are none, since those on their way may be any amount.
     pub fn can_finish_commands_of(&self, member: NodeId, now: Micros, max_work: Micros) -> bool {
         let commands = || self.held.iter().filter(|command| command.only_route() == Some(member));
         let work = self.admission.work_of(commands().map(|command| command.caller));
         let deadline = commands().map(|command| command.arrival.deadline().unwrap_or(Micros::MAX)).max();
-        work <= max_work && deadline.is_none_or(|deadline| now.saturating_add(work) <= deadline)
+        work <= max_work && deadline.is_some_and(|deadline| now.saturating_add(work) <= deadline)
     }
 
     /// The bytes of the commands that the state machine is judging.
