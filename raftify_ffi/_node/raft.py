@@ -585,11 +585,11 @@ class Raft(Generic[S]):
         """Returns `fn(store)` for this node's current state, without contacting the cluster.
 
         The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
+        The same goes for the activation of a class version, for which `read` waits.
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.
-            NotLeader: The node's state is invalid, or it has yet to check a new release's replay. Or an
-                activation is changing the state, for which `read` would wait.
+            NotLeader: The node's state is invalid, or it has yet to check a new release's replay.
             Closed: The node has stopped in the middle of an activation.
         """
         node = self._caller.node()
@@ -601,9 +601,7 @@ class Raft(Generic[S]):
             text = f"{node.name} has not passed the check of this release's replay; wait until it is ready"
             raise NotLeader(text, retryable=True)
         machine = self._caller.machine
-        if machine is not None and machine.activation.may_be_partial:
-            if machine.activation.is_running:
-                raise NotLeader(f"{node.name} is activating a version; use `await read(fn)`", retryable=True)
+        if machine is not None and machine.activation.was_interrupted:
             raise Closed(f"{node.name} has stopped in the middle of an activation; restart it")
         return run_reader(fn, self.store)
 

@@ -75,6 +75,11 @@ class Activation:
         self.may_be_partial = False
         self._ended = asyncio.Event()
 
+    @property
+    def was_interrupted(self) -> bool:
+        """Whether the node has stopped with a state that is neither activated nor undone."""
+        return self.may_be_partial and not self.is_running
+
     async def wait_for_whole_state(self) -> None:
         """Also returns if the node has stopped."""
         while self.may_be_partial and self.is_running:

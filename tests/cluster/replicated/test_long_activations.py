@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Closed, NotLeader, Raft, RaftError, RaftTimeout, Replicated, command, on_activation, query
+from raftify_ffi import Closed, Raft, RaftError, RaftTimeout, Replicated, command, on_activation, query
 from raftify_ffi._replicated.machine import slices
 from support.harness import free_addrs, quick_config
 from support.polling import TIMEOUT
@@ -99,12 +99,11 @@ async def test_calls_reads_and_snapshots_wait_for_the_whole_activation(
         assert await raft.call(New.levels) == [1, 1, 1]
 
 
-async def test_a_stale_read_sees_no_half_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stale_read_answers_during_an_activation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await held_node(tmp_path, monkeypatch)
     async with node.build() as raft:
         activation = await node.begin_activation(raft)
-        with pytest.raises(NotLeader, match="is activating a version"):
-            raft.stale_read(lambda store: store.levels())
+        assert raft.stale_read(lambda store: len(store.levels())) == 3
 
         node.may_continue.set()
         await activation
