@@ -45,7 +45,7 @@ LAYERS = {
         ["shrink"],
     ],
     "client": [
-        ["timing"],
+        ["group_start", "timing"],
         ["diagnosis"],
         ["deadlines", "node", "pacer"],
         ["cluster", "session_window"],
