@@ -264,7 +264,7 @@ class ReplayCheck:
             self._pending = StateHashes()
 
     def _record_compared_pass(self) -> None:
-        """Records the pending pass once it has compared this node, and has not held it back."""
+        """Records the pending pass once it has compared this node, unless that could still hold it back."""
         if self._pending is None:
             return
         try:
@@ -275,6 +275,9 @@ class ReplayCheck:
         result = status.verification.last
         if status.canary is not None or result is None or self._node.node_id not in result.compared:
             return
+        if status.verification.differences:  # without a majority, a later pass decides
+            return
+
         for hashed in self._pending.take_compared_pass(result.started_index, result.finished_index):
             self._hashes.add(hashed)
         self.writer.write_soon()

@@ -170,6 +170,7 @@ async def test_a_hotfix_that_inherits_a_wrong_state_names_the_earlier_release(tm
         await cluster.verify_until(lambda: "state is invalid" in (cluster[1].status.error or ""))
         own, earlier = str(cluster[1].status.error).split("The cause may instead be")
         assert ".HOTFIX` was added" in own
+        assert "Start the majority's release" in own
         assert ".tax` was edited" in earlier
         assert "repair ADDR --from 2" in earlier
 
@@ -189,7 +190,10 @@ async def test_an_alarm_from_a_release_with_report_replaces_no_state(tmp_path: P
         assert await cluster.total(1) == 240
 
 
-async def test_a_canary_records_only_the_hashes_that_cannot_refuse_its_rollback(tmp_path: Path, load: Load) -> None:
+@pytest.mark.parametrize("has_majority", [True, False])
+async def test_a_canary_records_only_the_hashes_that_cannot_refuse_its_rollback(
+    tmp_path: Path, load: Load, has_majority: bool
+) -> None:
     def recorded_index() -> int:
         passes = StateHashes.read(tmp_path / "node-1" / "state-hashes").passes()
         return passes[-1][-1].index if passes else 0
@@ -202,7 +206,12 @@ async def test_a_canary_records_only_the_hashes_that_cannot_refuse_its_rollback(
         await cluster.verify_until(lambda: recorded_index() == equal_index)
 
         await cluster.bill()
-        await cluster.verify_until(cluster.is_marked)
+        if has_majority:
+            await cluster.verify_until(cluster.is_marked)
+        else:
+            await cluster[3].stop(settle=False)
+            await cluster.verify_until(lambda: bool(cluster[1].status.verification.differences))
+            await cluster[1].raft.verify()  # the start of a pass records the previous one
         await cluster[1].stop(settle=False)
         assert recorded_index() == equal_index
 

@@ -44,15 +44,23 @@ fn take_over(record: &mut ReleaseRecord, local: &Local, index: u64) {
     record.edits = local.config.code_edits.chars().take(MAX_EDITS_CHARS).collect();
 }
 
-/// Marks the state as invalid. An earlier release is blamed only if the difference was found under it. Healing on a
-/// mere suspicion would let a harmful release pass its comparison.
+/// Blames an earlier release only if a pass found the difference under it. Healing on a mere suspicion would let a
+/// harmful release pass its comparison.
+fn invalidate_after_pass(record: &mut ReleaseRecord, facts: &Facts<'_>, invalid: InvalidState) {
+    let was_found_earlier = invalid.index <= record.since_index;
+    let culprit = other_suspect(facts, record, &invalid.majority).filter(|_| was_found_earlier);
+    invalidate(record, facts, invalid);
+
+    if let Some(culprit) = culprit {
+        record.state_release = culprit.release;
+        record.edits = std::mem::take(&mut record.previous_edits);
+    }
+}
+
+/// Marks the state as invalid.
 fn invalidate(record: &mut ReleaseRecord, facts: &Facts<'_>, invalid: InvalidState) {
     let suspect = other_suspect(facts, record, &invalid.majority);
     if let Some(suspect) = suspect {
-        if invalid.index <= record.since_index {
-            record.state_release = suspect.release;
-            record.edits = std::mem::take(&mut record.previous_edits);
-        }
         // The snapshots of both releases may be wrong.
         record.since_index = record.since_index.min(suspect.since_index);
     }
@@ -198,9 +206,10 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
             ),
             false => String::new(),
         };
+        let rollback = if record.has_several_suspects { "majority's" } else { "previous" };
         return Some(format!(
             "its state is invalid, because under this release {finding}.{edits} Upgrade no other node. Start the \
-             previous release or a corrected one here, and {healing}. If the commands were never deterministic, \
+             {rollback} release or a corrected one here, and {healing}. If the commands were never deterministic, \
              restart this node with changed_code=\"report\"{other_cause}"
         ));
     }
@@ -271,7 +280,7 @@ impl Canary {
                 }
             }
             Verdict::Unrelated => record.has_unrelated_difference = true,
-            Verdict::HoldBack(invalid) if local.config.canary => invalidate(&mut record, &facts, invalid),
+            Verdict::HoldBack(invalid) if local.config.canary => invalidate_after_pass(&mut record, &facts, invalid),
             Verdict::HoldBack(_) | Verdict::Undecided => {}
         }
         record
