@@ -52,6 +52,7 @@ class Pass(Struct):
 
 class Passes(Struct, frozen=True):
     last: Pass | None = None
+    differences: tuple[object, ...] = ()
 
 
 class NativeStatus(Struct):
