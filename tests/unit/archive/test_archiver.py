@@ -11,6 +11,7 @@ import urllib.request
 from collections import defaultdict
 from contextlib import closing
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -350,14 +351,17 @@ async def test_writes_within_the_upload_interval_share_an_object(raft_cluster, d
     assert (len(list(catalog.chunks(catalog.periods()[0], index))), commands_in(catalog)) == (1, written)
 
 
+S3_ERROR = "s3" if find_spec("obstore") else "needs obstore"
+
+
 @pytest.mark.parametrize(
     ("words", "code", "expected"),
     [
         (["a", "--keep", "30"], ExitCode.USAGE, "has no unit"),
         (["a", "--keep", "0s"], ExitCode.USAGE, "--keep"),
         (["a", "--http", "8004"], ExitCode.USAGE, "--http"),
-        (["s3://me:hunter2@bucket"], ExitCode.USAGE, "s3"),
-        (["s3:/bucket"], ExitCode.USAGE, "s3"),
+        (["s3://me:hunter2@bucket"], ExitCode.USAGE, S3_ERROR),
+        (["s3:/bucket"], ExitCode.USAGE, S3_ERROR),
         (["ADDR", ""], ExitCode.USAGE, "is empty"),
         (["file/a"], ExitCode.FAILURE, "Not a directory"),
     ],
