@@ -62,6 +62,8 @@ _RERUN_PAUSE_S: Final = 0.001
 #: A batch was computing, rather than sleeping, if it used this much CPU time and its process this many cores.
 _MIN_COMPUTING_S: Final = 0.002
 _MIN_COMPUTING_CORES: Final = 0.2
+#: Threads that together use no more than this many cores leave the GIL free enough for the event loop.
+_UNCONTENDED_CORES: Final = 0.5
 
 _ticket_of: Final = attrgetter("ticket")
 
@@ -73,7 +75,10 @@ def _useful_threads(seconds: float, thread_cpu: float, process_cpu: float) -> in
     """
     if thread_cpu < _MIN_COMPUTING_S or process_cpu <= _MIN_COMPUTING_CORES * seconds:
         return _MAX_THREADS
-    return round(process_cpu / seconds) + 1
+
+    threads_for_busy_cores = round(process_cpu / seconds) + 1
+    uncontended_threads = int(_UNCONTENDED_CORES * seconds / thread_cpu)
+    return min(max(threads_for_busy_cores, uncontended_threads), _MAX_THREADS)
 
 
 class _Thread:

@@ -203,8 +203,15 @@ async def test_queries_yield_to_commands_that_they_have_delayed_until_those_are_
 
 @pytest.mark.parametrize(
     ("thread_cpu", "process_cpu", "threads"),
-    [(0.5, 1.0, 2), (1.0, 3.9, 5), (0.0, 1.0, 8), (0.01, 0.1, 8)],
-    ids=["holds the GIL", "computes in parallel", "sleeps beside a busy loop", "mostly sleeps"],
+    [
+        pytest.param(0.5, 1.0, 2, id="holds the GIL"),
+        pytest.param(0.125, 1.0, 4, id="shares the GIL with seven others"),
+        pytest.param(0.25, 1.0, 2, id="shares the GIL with three others"),
+        pytest.param(1.0, 3.9, 5, id="computes in parallel"),
+        pytest.param(0.0, 1.0, 8, id="sleeps beside a busy loop"),
+        pytest.param(0.01, 0.1, 8, id="mostly sleeps"),
+        pytest.param(0.05, 0.7, 8, id="mostly sleeps beside a busy loop"),
+    ],
 )
 def test_a_backlog_uses_only_the_threads_that_help(monkeypatch, thread_cpu, process_cpu, threads):
     monkeypatch.setattr(query_threads, "_MAX_THREADS", 8)
