@@ -125,7 +125,10 @@ class NotLeader(RaftError):
 
 @_status(-5)
 class Overloaded(RaftError):
-    """The cluster has more work than it can do, so the call had no effect. Retry with backoff."""
+    """The cluster has more work than it can do, so the call had no effect. Retry with backoff.
+
+    Only a `propose_many` can have succeeded in part. Its error then has `committed=None`.
+    """
 
 
 @_status(-36)

@@ -23,7 +23,7 @@ BUCKET_BOUNDS_S: Final = (
 )  # fmt: skip
 #: The minimum interval between sampled proposals on one event loop, in seconds.
 _SAMPLE_INTERVAL_S: Final = 0.001
-_USUAL_FAILURES: Final = ("LeadershipLost", "NoLeader", "Overloaded", "RaftTimeout")
+_USUAL_FAILURES: Final = ("LeadershipLost", "NoLeader", "Overloaded", "OverloadTimeout", "RaftTimeout")
 
 
 class Durations(NamedTuple):

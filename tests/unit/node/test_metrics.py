@@ -59,6 +59,8 @@ async def test_calls_that_fail_are_counted_by_their_error(tmp_path: Path) -> Non
         with pytest.raises(NoLeader):
             await raft.propose(b"a=1", timeout=0.2)
         assert value(raft.metrics(), name) == 1
+        # Prometheus's `rate` misses the first failures of a counter that did not exist before them.
+        assert value(raft.metrics(), name.replace("NoLeader", "OverloadTimeout")) == 0
 
 
 def test_every_alert_and_panel_keeps_clusters_apart() -> None:
