@@ -1,7 +1,7 @@
 """Writes LICENSE-THIRD-PARTY, the licence notices that ship with the library. `make notices` runs it.
 
 cargo-bundle-licenses finds the crates of all platforms, and the texts of their declared licences.
-This adds what it does not look for: the notices of bundled code, and those of the Rust toolchain.
+This adds what it does not look for: the notices of bundled code and of the Rust toolchain.
 """
 
 import html
@@ -71,7 +71,7 @@ def crates() -> Iterator[Component]:
 
 
 def notice_files(package: dict[str, Any]) -> dict[str, str]:
-    """Returns the notices in all of a crate's folders, which include those of its bundled code."""
+    """Returns the notices in all of a crate's folders, including its bundled code."""
     folder = Path(package["manifest_path"]).parent
     files = [file for file in sorted(folder.rglob("*")) if LICENSE_FILE.match(file.name) and file.is_file()]
     texts = {str(file.relative_to(folder)): read(file) for file in files}
