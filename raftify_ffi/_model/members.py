@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from .._errors import InvalidArgument
+from .._errors import InvalidArgument, MembershipError
 from .._ffi.timeouts import DEFAULT, Timeout
 from .._legacy.messages import ConfChangeRequest, ConfChangeSingle, ConfChangeType, ConfChangeV2
 from .._util.lazy_call import Call
@@ -29,6 +29,26 @@ class Change(NamedTuple):
     kind: ChangeKind
     node_id: int
     addr: str = ""
+
+
+class ResumedMember(NamedTuple):
+    node_id: int
+    addrs: set[str]
+
+
+#: The members that this process has resumed, by the ticket's id that it has discarded for them.
+DISCARDED_IDS: Final[dict[int, ResumedMember]] = {}
+
+
+def _check_not_discarded(change: Change) -> None:
+    """No node would answer to that id, so replacing a member with it would cost a voter."""
+    resumed = DISCARDED_IDS.get(change.node_id)
+    if resumed is not None and change.addr in resumed.addrs:
+        raise MembershipError(
+            f"cannot add node {change.node_id}: the node at {change.addr} was built with that id from request_id, but "
+            f"has resumed member {resumed.node_id} from its directory, and needs no change. To replace that member, "
+            "close the node, and build and add one with an id from client.reserve_id()"
+        )
 
 
 #: A function that submits changes to the engine and waits for their completion.
@@ -100,6 +120,9 @@ class MemberChanges(Call[None]):
             raise InvalidArgument(
                 "members: no change was specified; use a method such as members.add(id, addr) or members.remove(id)"
             )
+        for change in self._changes:
+            if change.kind in (ChangeKind.ADD, ChangeKind.ADD_LEARNER):
+                _check_not_discarded(change)
         await self._submit(list(self._changes), self._timeout)
 
     def __repr__(self) -> str:

@@ -20,6 +20,7 @@ from .._ffi.logs import raft_log
 from .._ffi.timeouts import Timeout
 from .._model.address import checked_address
 from .._model.config import Config
+from .._model.members import DISCARDED_IDS, ResumedMember
 from .._model.peers import Peers
 from .._model.status import Status
 from .._model.ticket import ClusterJoinTicket, is_provisional_id, provisional_id
@@ -72,6 +73,7 @@ async def ask_for_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout
     reading = asyncio.ensure_future(read_status())
     try:
         ticket = await client.reserve_id(raft_addr, timeout=timeout)
+        DISCARDED_IDS.pop(ticket.reserved_id, None)  # another cluster has issued the same number
         await asyncio.wait([reading], timeout=_STATUS_TIMEOUT_S)
         return IdRequest(ticket, voters)
     except TlsError:
@@ -93,6 +95,7 @@ async def request_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout
 
 def resolve_id(given_id: int, raft_addr: str, config: Config, peers: Peers | None) -> tuple[int, Config, Peers | None]:
     """Returns the id, settings and peers of a node that is built with these. The id is never provisional."""
+    DISCARDED_IDS.pop(given_id, None)
     request = _REQUESTS.get(given_id)
     if request is None and is_provisional_id(given_id):
         request = IdRequest(ClusterJoinTicket(given_id, raft_addr, raft_addr))  # from another process
@@ -112,6 +115,7 @@ def resolve_id(given_id: int, raft_addr: str, config: Config, peers: Peers | Non
         return given_id, config, peers
 
     raft_log.info("resuming node %d from %s, so the ticket's id %d is unused", member.node_id, member.path, given_id)
+    DISCARDED_IDS[given_id] = ResumedMember(member.node_id, addrs)
     if member.log_dir != log_dir:
         config = copy.copy(config)
         config.log_dir = member.log_dir

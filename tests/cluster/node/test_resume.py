@@ -9,7 +9,17 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftify_ffi import BlockingRaft, ClusterJoinTicket, NoLeader, Raft, RaftTimeout, WrongDirectory, compat
+from raftify_ffi import (
+    BlockingRaft,
+    ClusterJoinTicket,
+    MembershipError,
+    NoLeader,
+    Raft,
+    RaftServiceClient,
+    RaftTimeout,
+    WrongDirectory,
+    compat,
+)
 from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._model.ticket import provisional_id
 from raftify_ffi._node import join, requested_ids
@@ -124,6 +134,25 @@ async def test_members_restart_with_and_without_their_seed(machines, program):
         assert (second.node_id, third.node_id) == (2, 3)
         assert await third.read(lambda store: store.data) == {"a": "1"}
         assert sorted(third.status.voters) == machines.directories() == [1, 2, 3]
+
+
+async def test_a_member_is_not_replaced_by_a_discarded_id(machines):
+    async with machines, RaftServiceClient.connect(machines.addrs[0]) as client:
+        await machines.form("request_id(peer)")
+        await machines.stop(2)
+        first, addr = machines.running[0], machines.addrs[2]
+
+        ticket = await Raft.request_id(first.addr, timeout=TIMEOUT)
+        async with Raft.build(ticket.reserved_id, addr, KeyValue(), machines.config):
+            for caller in (first, client):
+                with pytest.raises(MembershipError, match=r"resumed member 3.*reserve_id"):
+                    await caller.members.replace(3, ticket.reserved_id, addr)
+        assert sorted(first.status.voters) == [1, 2, 3]
+
+        new_id = (await client.reserve_id(timeout=TIMEOUT)).reserved_id
+        async with Raft.build(new_id, addr, KeyValue(), machines.config, {1: first.addr}):
+            await first.members.replace(3, new_id, addr)
+            assert sorted(first.status.voters) == [1, 2, new_id]
 
 
 async def test_the_newest_directory_of_an_address_is_resumed_unless_the_id_is_explicit(machines):
