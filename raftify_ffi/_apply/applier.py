@@ -54,7 +54,7 @@ from .._telemetry.tracing import ApplySpans
 from .decimal_context import DecimalContext
 from .digests import Digester
 from .error_log import ErrorLog
-from .faults import WRONG_DATA, is_node_fault
+from .faults import WRONG_DATA, is_doubtful_outcome, is_node_fault
 from .global_settings import SettingsTracker
 from .host_faults import host_fault_remedy
 from .pause_notice import PauseNotice
@@ -94,6 +94,7 @@ class Applier:
         waiters: Waiters,
         *,
         held_index: int = 0,
+        tick_interval: float = 0.0,
         on_progress: Callable[[], None] = lambda: None,
         durations: Histogram | None = None,
         spans: ApplySpans | None = None,
@@ -140,7 +141,7 @@ class Applier:
             self._replies.send_prepare_command_size(store.quota.judged_command_size)
         self._preparer = Preparer(store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
-        self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log)
+        self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log, tick_interval)
         #: Keeps a long activation from counting as a stuck command (S42, choice of leader).
         self._upgrade_notice = PauseNotice(node)
         self._digester = Digester(store.digests, self.scheduler, self._replies, log)
@@ -394,6 +395,8 @@ class Applier:
             except Exception as error:
                 if is_node_fault(error):
                     self._machine_failed(request, index, "upgrade", error)
+                if is_doubtful_outcome(error):
+                    self.snapshots.delay.note_rejection(index)
                 message = "the store failed to upgrade to version %d, and continues with its previous state: %s"
                 self._log.error(message, version, text_of(error), exc_info=error, extra={"index": index})
                 text = text_of(error).encode("utf-8", "replace")
@@ -413,6 +416,8 @@ class Applier:
 
     def _command_failed(self, request: int, index: int, table: bytes, error: Exception, token: int, wanted: int) -> str:
         """Passes an exception from `apply` to the proposer and logs it. Returns the outcome text for other nodes."""
+        if is_doubtful_outcome(error):
+            self.snapshots.delay.note_rejection(index)
         if isinstance(error, Refused) and (answer := _answer_of(error, index)) is not None:
             # This is a deliberate reply, so do not log it or stop the node.
             text, refused = answer

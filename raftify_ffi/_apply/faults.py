@@ -18,7 +18,7 @@ import errno
 from typing import Any, Final
 
 from .._errors import FormatTooNew, WrongDirectory
-from .host_faults import host_fault_remedy
+from .host_faults import host_fault_remedy, is_handled_outside_store, may_be_host_fault
 
 #: The base class of exception groups, which do not exist before Python 3.11.
 _EXCEPTION_GROUP: Final[Any] = getattr(builtins, "BaseExceptionGroup", ())
@@ -68,6 +68,24 @@ class LocalFault(Exception):
 def is_node_fault(error: BaseException) -> bool:
     """Returns whether the exception is a local fault rather than the command's outcome."""
     return _is_of_this_node(error, itself=True)
+
+
+def is_doubtful_outcome(error: BaseException) -> bool:
+    """Returns whether either the command or the host process may have caused this rejection."""
+    pending: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while pending:
+        one = pending.pop()
+        if one is None or id(one) in seen:
+            continue
+        if may_be_host_fault(one) and (one is error or not is_handled_outside_store(one)):
+            return True
+
+        seen.add(id(one))
+        pending.append(one.__cause__ or one.__context__)
+        if isinstance(one, _EXCEPTION_GROUP):
+            pending += one.exceptions
+    return False
 
 
 def _is_of_this_node(error: BaseException, itself: bool) -> bool:

@@ -96,11 +96,13 @@ class SettingsTracker:
         self._loop = asyncio.get_running_loop()
         self._is_applying = False
         self.expected = GlobalSettings.current()
+        #: The settings at the start, without the changes of commands.
+        self.initial = self.expected
 
     def start(self) -> None:
         """Accepts the current settings as the program's. Called by the task that applies commands."""
         with _process.lock:
-            self.expected = _process.observe()
+            self.initial = self.expected = _process.observe()
             _process.trackers.add(self)
         CURRENT_TRACKER.set(self)
 

@@ -2,7 +2,8 @@
 its settings. Another node, or a replay, would apply the same command without them.
 
 That takes evidence from outside the command. A closed connection is none, because a command may have closed it on
-every node. In doubt, an exception is an outcome, and the nodes compare those (S17).
+every node. In doubt, an exception is an outcome, and the nodes compare those (S17). Snapshots wait for that
+(`snapshot_delay.py`).
 
 Python gives most of these errors no type of their own, so this module compares messages. It does that only for exceptions
 that Python itself has raised. Otherwise a client could stop every node through `raise RuntimeError(argument)`.
@@ -23,8 +24,9 @@ from itertools import pairwise
 from types import FrameType
 from typing import Final
 
+from .._errors import Refused
 from .._util.package_files import CODE_PREFIX
-from .global_settings import CURRENT_TRACKER
+from .global_settings import CURRENT_TRACKER, GlobalSettings
 
 _RAISE: Final = opcode.opmap["RAISE_VARARGS"]
 
@@ -34,14 +36,15 @@ _USE_MAIN_THREAD: Final = "move that call out of the store, which does not run o
 _USE_LOOP_HANDLER: Final = (
     "use loop.add_signal_handler instead of a signal handler that raises an exception inside the store"
 )
+_OR_REFUSE: Final = "if the command does this on every node, catch the error and raise Refused after the except block"
 
 #: The name of an exception's class, the start of its message, and the remedy.
 _THREAD_ERRORS: Final = (
     ("RuntimeError", "Event loop is closed", _CREATE_ON_LOOP),
-    ("RuntimeError", "can't start new thread", "raise the process's limit on threads or memory"),
     ("ValueError", "signal only works in main thread", _USE_MAIN_THREAD),
     ("ProgrammingError", "SQLite objects created in a thread", "pass check_same_thread=False to sqlite3.connect"),
 )
+_NO_THREADS_MESSAGE: Final = "can't start new thread"
 _OTHER_LOOP_ENDINGS: Final = ("is bound to a different event loop", "attached to a different loop")
 
 #: Python raises these as a `RuntimeError` only while the interpreter or the event loop shuts down.
@@ -65,32 +68,51 @@ _TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF)
 def host_fault_remedy(error: BaseException) -> str | None:
     """Returns what the user must change if the host process has caused this exception, and otherwise None.
 
-    With `raise … from None`, a store rejects a command that would stop every node. That cannot hide what the host has
-    evidently done, because the store would then reject the command on this node only.
+    With `raise Refused(…) from None`, a store rejects a command that would stop every node. Catch-all handlers do that
+    too, so it hides only mistakes in the code, which every node has, and no condition of this process.
     """
     one: BaseException | None = error
     seen: set[int] = set()
     is_suppressed = False
     while one is not None and id(one) not in seen:
         remedy = _remedy(one, is_suppressed=is_suppressed)
-        if remedy and (one is error or not _is_handled_outside_store(one)):
+        if remedy and (one is error or not is_handled_outside_store(one)):
             return remedy
 
         seen.add(id(one))
-        is_suppressed |= one.__suppress_context__ and one.__cause__ is None
+        is_suppressed |= isinstance(one, Refused) and one.__suppress_context__ and one.__cause__ is None
         one = one.__cause__ or one.__context__
     return None
+
+
+def may_be_host_fault(error: BaseException) -> bool:
+    """Returns whether the host process can cause this exception too. It ignores the exception's causes."""
+    if _signal_that_raised(error) is not None:
+        return True
+    if not _is_recognizable(error):
+        return False
+
+    message = _message_of(error).rstrip(".")
+    if message == _CLOSED_EXECUTOR_MESSAGE or message.endswith(_CLOSED_RESOURCE_ENDINGS):
+        return True
+    if _thread_remedy(error) is not None:
+        return True
+
+    # The host can also change a setting while a command runs.
+    tracker = CURRENT_TRACKER.get()
+    return tracker is not None and _stricter_setting(error, GlobalSettings.current(), tracker.initial) is not None
 
 
 def _remedy(error: BaseException, *, is_suppressed: bool) -> str | None:
     if (number := _signal_that_raised(error)) is not None:
         return None if is_suppressed and number in _TIMER_SIGNALS else _USE_LOOP_HANDLER
     if isinstance(error, BrokenExecutor):
-        return None if is_suppressed else "find out what ended the executor's workers"
+        return f"find out what ended the executor's workers; {_OR_REFUSE}"
 
-    may_match = type(error).__name__ in _CLASS_NAMES or isinstance(error, Warning)
-    if not may_match or not _is_raised_by_python(error):
+    if not _is_recognizable(error):
         return None
+    if type(error) is RuntimeError and _message_of(error).startswith(_NO_THREADS_MESSAGE):
+        return f"raise the process's limit on threads or memory; {_OR_REFUSE}"
     if _is_caused_by_shutdown(error):
         return _CLOSE_FIRST
     if remedy := _setting_remedy(error):
@@ -98,7 +120,12 @@ def _remedy(error: BaseException, *, is_suppressed: bool) -> str | None:
     return None if is_suppressed else _thread_remedy(error)
 
 
-def _is_handled_outside_store(error: BaseException) -> bool:
+def _is_recognizable(error: BaseException) -> bool:
+    may_match = type(error).__name__ in _CLASS_NAMES or isinstance(error, Warning)
+    return may_match and _is_raised_by_python(error)
+
+
+def is_handled_outside_store(error: BaseException) -> bool:
     """A program may run its event loop in an `except` block. That exception is then the context of all others."""
     catcher = error.__traceback__ and error.__traceback__.tb_frame
     return any(frame is catcher for frame, _ in traceback.walk_stack(inspect.currentframe()))
@@ -163,18 +190,21 @@ def _setting_remedy(error: BaseException) -> str | None:
     """Recognizes the error of a setting that the host has made stricter since the node started."""
     if (tracker := CURRENT_TRACKER.get()) is None:
         return None
-    actual, expected = tracker.actual_and_expected()
+    change = _stricter_setting(error, *tracker.actual_and_expected())
+    return None if change is None else f"keep the program from {change} after the node has started"
+
+
+def _stricter_setting(error: BaseException, actual: GlobalSettings, expected: GlobalSettings) -> str | None:
+    """Describes the change of a setting that explains this exception."""
     has_too_many_digits = isinstance(error, ValueError) and _message_of(error).startswith("Exceeds the limit (")
 
     if isinstance(error, Warning) and actual.may_raise(error) and not expected.may_raise(error):
-        change = "turning warnings into errors"
-    elif isinstance(error, RecursionError) and actual.recursion_limit < expected.recursion_limit:
-        change = "lowering the recursion limit"
-    elif has_too_many_digits and 0 < actual.max_int_digits < (expected.max_int_digits or math.inf):
-        change = "lowering the limit on an integer's digits"
-    else:
-        return None
-    return f"keep the program from {change} after the node has started"
+        return "turning warnings into errors"
+    if isinstance(error, RecursionError) and actual.recursion_limit < expected.recursion_limit:
+        return "lowering the recursion limit"
+    if has_too_many_digits and 0 < actual.max_int_digits < (expected.max_int_digits or math.inf):
+        return "lowering the limit on an integer's digits"
+    return None
 
 
 def _signal_that_raised(error: BaseException) -> int | None:

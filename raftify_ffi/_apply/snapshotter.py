@@ -19,18 +19,22 @@ from . import snapshot_io
 from .pause_notice import PauseNotice
 from .replies import Replies, text_of
 from .scheduler import Scheduler
+from .snapshot_delay import SnapshotDelay
 
 
 class Snapshotter:
     """Serves the library's snapshot and restore requests for one store. The applier's task awaits its methods."""
 
-    def __init__(self, node: NativeNode, store: Store, scheduler: Scheduler, replies: Replies, log: NodeLog) -> None:
+    def __init__(
+        self, node: NativeNode, store: Store, scheduler: Scheduler, replies: Replies, log: NodeLog, tick_interval: float
+    ) -> None:
         self._node = node
         self._store = store
         self._scheduler = scheduler
         self._replies = replies
         self._log = log
         self._notice = PauseNotice(node)
+        self.delay = SnapshotDelay(node, tick_interval)
         #: The tasks that write a captured state.
         self._writing: set[asyncio.Task[None]] = set()
 
@@ -49,17 +53,18 @@ class Snapshotter:
             if isinstance(error, Exception) or is_of_the_store(error):
                 return
             raise
-        writing = asyncio.get_running_loop().create_task(self._write(request, chunks))
+        writing = asyncio.get_running_loop().create_task(self._write(request, chunks, self.delay.deadline))
         self._writing.add(writing)
         writing.add_done_callback(self._writing.discard)
 
-    async def _write(self, request: SnapshotRequest, chunks: snapshot_io.Chunks) -> None:
+    async def _write(self, request: SnapshotRequest, chunks: snapshot_io.Chunks, delayed_until: int) -> None:
         error: BaseException | None = None
         try:
             try:
                 await snapshot_io.write(self._node, request.request, chunks)
             finally:
                 await snapshot_io.close(chunks)
+            await self.delay.wait_until(delayed_until)
         except BaseException as raised:
             error = raised
         try:
@@ -97,6 +102,7 @@ class Snapshotter:
 
     def stop(self) -> None:
         """Cancels the snapshot writes in progress."""
+        self.delay.stop()
         for writing in self._writing:
             writing.cancel()
 

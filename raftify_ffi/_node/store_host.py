@@ -153,6 +153,7 @@ class StoreHost:
             self._config.on_apply_error == "stop",
             node.bridge.waiters,
             held_index=status.held_index,
+            tick_interval=self._config.tick_interval,
             on_progress=node.progress.set,
             durations=node.measures.apply,
             spans=self._spans,
