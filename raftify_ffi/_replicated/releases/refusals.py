@@ -36,11 +36,13 @@ def check_directory(record: Record, version: int | None, version_hash: str, snap
                 "If this hash differs at each start, a default comes from the environment; first start the previous "
                 "release once more"
             )
-        if _may_be_unrecorded(pair):
-            sentences.append(
-                "If this very release has already run here on raftify_ffi 0.6.0, which could not inspect it and so did "
-                f"not record it, delete {record.file}"
+        if not pair.other.source.id:
+            # Older libraries leave the record as it is if they cannot inspect a release. Nothing shows what ran then.
+            unrecorded = (
+                "If you have only upgraded raftify_ffi, and the older one logged `cannot inspect the commands`, its "
+                f"record is outdated: change no code, delete {record.file} and start again"
             )
+            sentences.insert(0, unrecorded)
         raise _refusal(where, problems, ". ".join(sentences))
 
     if version_hash and version is None:
@@ -48,11 +50,6 @@ def check_directory(record: Record, version: int | None, version_hash: str, snap
             "raise the class's `version=`, and see what to mark with `raftify_cli rehearse --store NEW --against OLD`"
         )
         raise _refusal(where, [Change("it lacks the active version, or defines it differently", advice)], "")
-
-
-def _may_be_unrecorded(pair: Pair) -> bool:
-    is_uninspectable = any(body.is_unknown for _, _, bodies in pair.mine.code.classes for body in bodies.values())
-    return is_uninspectable and not pair.other.source.id
 
 
 def conflict_with_member(pair: Pair, member: int, start: Start, version: int, active: int) -> WrongDirectory | None:
