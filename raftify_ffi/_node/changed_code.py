@@ -105,7 +105,7 @@ class CodeWatch:
         self._waits_for_member = False
         #: The last index that an earlier run may have applied with another release.
         self.replays_until = 0
-        self._replayed = ReplayedChanges(record)
+        self.replayed = ReplayedChanges(record)
         #: The index at which `ReplayCheck` has reported other hashes, or 0.
         self.differing_index = 0
         #: Called with the index of each entry up to `replays_until`.
@@ -120,10 +120,17 @@ class CodeWatch:
 
     @property
     def has_rewritten_history(self) -> bool:
+        if self._is_after_snapshot(self.replayed.unchecked_until):
+            return True
         if self.differing_index:
-            status = self._status()
-            return status is None or status.snapshot_index < self.differing_index
-        return self._replayed.has_rewritten_history
+            return self._is_after_snapshot(self.differing_index)
+        return self.replayed.has_rewritten_history
+
+    def _is_after_snapshot(self, index: int) -> bool:
+        if not index:
+            return False
+        status = self._status()
+        return status is None or status.snapshot_index < index
 
     @property
     def allows_final_snapshot(self) -> bool:
@@ -289,15 +296,15 @@ class CodeWatch:
 
     def record_restore(self) -> None:
         if not self.record.is_restored:
-            self._replayed.clear()
+            self.replayed.clear()
 
     def check_replay(self, name: str, index: int) -> None:
-        if self._replayed.add_command(name, self._machine.interface.version, index):
+        if self.replayed.add_command(name, self._machine.interface.version, index):
             self._report_changes()
         self.on_replay(index)
 
     def check_activation(self, version: int, index: int) -> None:
-        self._replayed.add_activation(version, index)
+        self.replayed.add_activation(version, index)
         self._report_changes()
         if index <= self.replays_until:
             self.on_replay(index)
@@ -338,9 +345,10 @@ class CodeWatch:
 
         others = {member: one for member, one in self.members(status).items() if one.id != self.release.id}
         changes = {member: self._changes_of(other) for member, other in others.items()}
+        self.set_report("environment", self.replayed.environment_text(), is_error=True)
         for action in (Action.REPORT, Action.NOTICE):
             is_error = action is Action.REPORT
-            self.set_report("replayed commands", self._replayed.text(action), is_error=is_error)
+            self.set_report("replayed commands", self.replayed.text(action), is_error=is_error)
             self.set_report("members", members_text(changes, action), is_error=is_error)
 
     def _changes_of(self, other: Release) -> MemberDifferences:

@@ -9,10 +9,11 @@ from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode, NodeRequest
 from .._model.status import Role
 from .._replicated.api.nodes import Machine
+from .changed_code import CodeWatch
 from .running import RunningNode
 
 
-async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float) -> bool:
+async def take_final_snapshot(node: RunningNode, machine: Machine, code: CodeWatch | None, limit: float) -> bool:
     """Stops storing commands, applies those in the log, and takes a snapshot, all within `limit` seconds.
 
     Returns whether a snapshot now covers every command in the log.
@@ -26,6 +27,8 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float)
 
     deadline = time.monotonic() + limit
     failure = await _attempt(node, NativeNode.prepare_stop, deadline)
+    if code is not None and code.has_rewritten_history:  # the stop may have begun before the replay
+        return False
 
     if doubtful_index := applier.snapshots.delay.pending_index:
         text = (

@@ -78,8 +78,7 @@ class ReplayCheck:
         self._last_index = 0
         self._slices = self._slices_to_check()
         self._comparison = HashComparison(machine, self._slices)
-        #: The comparison covers the whole state up to here.
-        self._checked_index = self._slices[0].index if any(one.is_last for one in self._slices) else 0
+        code.replayed.checked_index = self._slices[0].index if any(one.is_last for one in self._slices) else 0
         #: The end of the entries that were reported as unchecked, or 0.
         self._unchecked_until = 0
         #: Whether the dry run has failed for a reason that need not affect the node's own replay.
@@ -203,6 +202,7 @@ class ReplayCheck:
             difference = await self._comparison.compare(index)
         except Exception as error:
             self._end_comparison()
+            self._code.replayed.checked_index = self._restored_index
             self._report_unchecked(restored_index + 1, f"the check failed ({text_of(error)})")
             return
 
@@ -226,13 +226,13 @@ class ReplayCheck:
             return  # the snapshot is that of this node's own replay
 
         self._end_comparison()
-        self._checked_index = index
+        self._code.replayed.checked_index = index
         self._code.differing_index = 0
         self._code.set_report(_DIFFERENCE_REPORT, "", is_error=True)
         self._code.set_report(_UNCHECKED_REPORT, "", is_error=False)
 
     def _note_replayed(self, index: int) -> None:
-        if index > self._checked_index and not self._unchecked_until:
+        if index > self._code.replayed.checked_index and not self._unchecked_until:
             self._report_unchecked(index, "no recorded comparison of the whole state follows them")
 
     def _report_unchecked(self, first_index: int, reason: str) -> None:

@@ -162,9 +162,17 @@ class Shutdown:
         self.begin_close(limit)
 
     async def _final_snapshot(self, machine: Machine, limit: float) -> None:
-        is_allowed = self._host.code is None or self._host.code.allows_final_snapshot
+        code = self._host.code
+        is_allowed = code is None or code.allows_final_snapshot
         if is_allowed and not self.is_requested:
-            self._snapshot_covers_log = await take_final_snapshot(self._node, machine, limit)
+            self._snapshot_covers_log = await take_final_snapshot(self._node, machine, code, limit)
+
+        if code is not None and not self.is_requested and code.has_rewritten_history:
+            self._node.log.warning(
+                "stopping without a final snapshot, so that the previous code and environment can still rebuild the "
+                "acknowledged state. The next start replays the log; resolve the reported error before you change a "
+                "command"
+            )
 
     def begin_close(self, limit: float | None) -> None:
         """Asks the engine to stop the node within `limit` seconds. Thread-safe."""

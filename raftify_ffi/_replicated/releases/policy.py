@@ -305,6 +305,11 @@ class Pair:
                 names.append(name)
         return dict.fromkeys(names, self.verdict_without_marker)
 
+    def unedited_commands(self, version: int) -> set[str]:
+        """Returns the commands that reach another value from the environment, unless the user has accepted that."""
+        verdicts = self.commands(version, may_be_older=False)
+        return {name for name, verdict in verdicts.items() if verdict is Verdict.UNEDITED}
+
     @property
     def is_checked_step(self) -> bool:
         """Whether a node that has made this step knows that it was marked, accepted or harmless."""

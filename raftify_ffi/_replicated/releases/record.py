@@ -25,6 +25,8 @@ FILE_NAME: Final = "code.json"
 _MAX_REMEMBERED: Final = 32
 _MAX_RUN_SOURCE_BYTES: Final = 4 << 10
 _MAX_PREVIOUS_SOURCE_BYTES: Final = 256 << 10
+#: After this many starts in a row with a new hash, an unedited command is taken to have one in each process.
+_UNSTABLE_AFTER_STARTS: Final = 3
 #: The last index of a new initial member's log.
 _BOOTSTRAP_INDEX: Final = 1
 
@@ -58,6 +60,8 @@ class _Deployments(msgspec.Struct):
     compatible_sources: list[str] = []
     #: The version whose release added an `upgrade` without `before=`, or 0. Only this tells it from a leftover one.
     unused_upgrade: int = 0
+    #: By command: how many starts in a row gave it a new hash. Starts with edited source do not count.
+    new_hashes: dict[str, int] = {}
 
 
 class Contents(msgspec.Struct):
@@ -138,6 +142,8 @@ class Record:
         self.previous = deployments.previous
         if self.last is not None and self.last.id != release.id:
             self.previous = self.last
+        else:
+            deployments.new_hashes = {}
 
         self.policy = Policy(self._release_as_seen_here(), refuses, accept_code)
         self._update_policy()
@@ -295,6 +301,10 @@ class Record:
         """Whether a release with this fingerprint has run here before, and was replaced."""
         return self._release.code.id in self._deployments.earlier
 
+    def has_unstable_hash(self, name: str) -> bool:
+        """Returns whether a command reaches a value that no restart brings back, such as the process id."""
+        return self._deployments.new_hashes.get(name, 0) >= _UNSTABLE_AFTER_STARTS
+
     @property
     def unused_upgrade(self) -> int:
         return self._deployments.unused_upgrade
@@ -330,6 +340,7 @@ class Record:
         deployments = self._deployments
         old, new = pair.other, pair.mine
         deployments.previous = old.shortened(_MAX_PREVIOUS_SOURCE_BYTES)
+        deployments.new_hashes = self._count_new_hashes(pair)
         if new.code.adds_unused_upgrade(old.code):
             deployments.unused_upgrade = new.code.newest
 
@@ -346,6 +357,16 @@ class Record:
             deployments.compatible = []
             deployments.compatible_sources = []
         self._update_policy()
+
+    def _count_new_hashes(self, pair: Pair) -> dict[str, int]:
+        step = pair.mine.step
+        if step is None or self.has_run_fingerprint:
+            return {}
+
+        counts = self._deployments.new_hashes
+        if step.previous_source != pair.mine.source.id:
+            return {name: counts[name] for name in step.changed if name in counts}
+        return {name: counts.get(name, 0) + 1 for name in step.changed}
 
     def record_activation(self, version: int, index: int, *, has_failed: bool) -> None:
         deployments = self._deployments

@@ -31,14 +31,25 @@ class ReplayedChanges:
         self._record = record
         self._replays: dict[str, _Replay] = {}
         #: By the id of the other release, and the version.
-        self._judged: dict[tuple[str, int], tuple[Pair, dict[str, Action]]] = {}
+        self._judged: dict[tuple[str, int], tuple[Pair, dict[str, Action], set[str]]] = {}
+        #: The last replayed index of each command whose hash differs without an edit.
+        self._unedited: dict[str, int] = {}
+        #: Recorded hashes check the whole state up to here (S47, checked replay).
+        self.checked_index = 0
 
     @property
     def has_rewritten_history(self) -> bool:
         return any(one.action is Action.REPORT for one in self._replays.values())
 
+    @property
+    def unchecked_until(self) -> int:
+        """The last index that was replayed unchecked in another environment, or 0."""
+        last_index = max(self._unedited.values(), default=0)
+        return last_index if last_index > self.checked_index else 0
+
     def clear(self) -> None:
         self._replays.clear()
+        self._unedited.clear()
 
     def add_command(self, name: str, version: int, index: int) -> bool:
         """Returns whether there is more to report, or raises `WrongDirectory`."""
@@ -47,10 +58,10 @@ class ReplayedChanges:
             return False
         if (other.id, version) not in self._judged:
             pair = self._record.policy.pair(self._record.with_known_source(other))
-            self._judged[other.id, version] = pair, pair.replayed_commands(version)
+            self._judged[other.id, version] = pair, pair.replayed_commands(version), pair.unedited_commands(version)
 
-        pair, actions = self._judged[other.id, version]
-        is_new = False
+        pair, actions, unedited = self._judged[other.id, version]
+        is_new = name in unedited and self._add_unedited(name, index)
         for changed, action in actions.items():
             if changed == name or changed.startswith(DEFAULT_PREFIX):
                 is_new |= self._add(changed, _Replay(index, action, pair))
@@ -65,6 +76,14 @@ class ReplayedChanges:
         for name, verdict in pair.activation(version).items():
             self._add(name, _Replay(index, pair.action(Occasion.REPLAY, verdict), pair))
 
+    def _add_unedited(self, name: str, index: int) -> bool:
+        """Returns whether this is the command's first unchecked entry."""
+        if self._record.has_unstable_hash(name):
+            return False  # otherwise every run would skip its final snapshot
+        previous_index = self._unedited.get(name, 0)
+        self._unedited[name] = index
+        return previous_index <= self.checked_index < index
+
     def _add(self, name: str, replay: _Replay) -> bool:
         if replay.action is Action.REFUSE:
             raise refused_replay(replay.pair, name, replay.at)
@@ -73,6 +92,21 @@ class ReplayedChanges:
             return False
         self._replays[name] = replay
         return True
+
+    def environment_text(self) -> str:
+        names = [name for name, index in self._unedited.items() if index > self.checked_index]
+        if not names:
+            return ""
+
+        undo = "restart the node with the previous value before its next snapshot; a graceful stop takes none"
+        if self._record.is_restored:
+            undo = "restore the archive again (or repeat `recover`), and start with the previous value"
+        return (
+            f"a default or a constant of {listed_commands(names)} has changed without an edit, probably through the "
+            "environment, and the log was replayed with the new value, unchecked. The state may differ from what was "
+            f"acknowledged. To undo this, {undo}. If no command uses that value, or to keep this state, run "
+            "`raftify_cli snapshot create` on this node, and restart it"
+        )
 
     def text(self, action: Action) -> str:
         found = {name: one for name, one in self._replays.items() if one.action is action}

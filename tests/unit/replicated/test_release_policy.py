@@ -161,13 +161,26 @@ def test_an_edit_can_be_accepted_although_a_default_differs_in_each_process(load
     start(FEE, code=code)
 
 
-def test_a_release_that_0_6_0_could_not_record_has_a_way_out(load: Load, tmp_path: Path) -> None:
+@pytest.mark.parametrize("edit", [UNINSPECTABLE, {}], ids=["still uninspectable", "now inspectable"])
+def test_a_release_that_0_6_0_could_not_record_has_a_way_out(load: Load, tmp_path: Path, edit: dict[str, str]) -> None:
     record = started(tmp_path, Release(release(load(PROGRAM)).code))
-    unrecorded = release(load(PROGRAM, UNINSPECTABLE, FEE))
+    unrecorded = release(load(PROGRAM, edit, FEE))
     with pytest.raises(WrongDirectory, match=r"delete .*code\.json"):
         started(tmp_path, unrecorded, 10)
     record.file.unlink()
     assert started(tmp_path, unrecorded, 10).start is Start.ORDINARY
+
+
+@pytest.mark.parametrize(
+    ("levels", "is_unstable"), [("abc", False), ("abcd", True), ("abcdd", False), ("abbcd", False), ("ababc", False)]
+)
+def test_a_hash_is_unstable_only_while_each_start_has_a_new_one(
+    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, levels: str, is_unstable: bool
+) -> None:
+    for level in levels:
+        monkeypatch.setenv("TILL_LEVEL", level)
+        record = started(tmp_path, release(load(PROGRAM)))
+    assert record.has_unstable_hash("Till.sell") is is_unstable
 
 
 def test_an_edit_that_no_command_reaches_refuses_nothing(load: Load) -> None:
