@@ -537,7 +537,8 @@ class Raft(Generic[S]):
 
         The node accepts either all the commands or none, and an overloaded leader admits them together. The call waits
         for every outcome, and then raises the first failure, if there is one. Its `committed` is False only if that
-        holds for all the commands. Other callers wait behind the whole batch, so keep it short.
+        holds for all the commands. Other callers wait behind the whole batch, so keep it short. If the batch alone
+        exceeds `max_pending_proposals` or `max_pending_bytes`, the node accepts only its first commands.
 
         Args:
             commands: The commands, each as for `propose`.

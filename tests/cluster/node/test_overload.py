@@ -187,6 +187,28 @@ async def test_close_commits_the_writes_that_await_admission(tmp_path: Path, sto
     pytest.fail("a write was not committed in every round")
 
 
+@pytest.mark.parametrize("session", [False, True])
+async def test_the_writes_of_a_closed_client_precede_the_next_clients(tmp_path: Path, session: bool) -> None:
+    async def applied_numbers(directory: Path) -> list[int]:
+        async with one_node(directory, Numbers()) as raft:
+            async with RaftServiceClient.connect(raft.addr, session=session) as client:
+                await client.propose(b"0", timeout=TIMEOUT)
+                writes = [asyncio.ensure_future(client.propose(b"1", timeout=TIMEOUT)) for _ in range(80)]
+                await writes[0]
+            await asyncio.gather(*writes, return_exceptions=True)
+
+            async with RaftServiceClient.connect(raft.addr) as successor:
+                await successor.propose(b"2", timeout=TIMEOUT)
+            return await raft.read(lambda store: list(store.numbers), timeout=TIMEOUT)
+
+    # A pause of the machine makes the commands seem too costly to keep.
+    for attempt in range(8):
+        numbers = await applied_numbers(tmp_path / str(attempt))
+        if numbers == [0, *[1] * 80, 2]:
+            return
+    pytest.fail(f"writes were lost or overtaken in every round: {numbers}")
+
+
 async def test_the_excess_of_sql_writes_is_rejected_and_never_applied(tmp_path: Path) -> None:
     def add_work(connection: Any) -> None:
         connection.create_function("work", 0, lambda: time.sleep(4 * COST_S))

@@ -48,12 +48,14 @@ pub(crate) enum Decision {
 /// A caller's place in the order of turns. The least goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Turn {
-    /// The rest of a group that already has a decision, or the commands of a closing member.
+    /// The rest of a group that already has a decision, or commands that are exempt.
     Decided,
     Renewals,
     Light,
     /// The caller's recent work, in steps.
     Heavy(u64),
+    /// The commands of clients that have left.
+    Detached,
 }
 
 struct CallerRoom {

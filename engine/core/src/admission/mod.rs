@@ -247,11 +247,21 @@ impl AdmissionControl {
         self.follows_transaction = true;
     }
 
-    /// The estimated time to apply one command for each of these callers.
-    pub fn work_of(&self, callers: impl Iterator<Item = Caller>) -> Micros {
+    /// The estimated time to apply this many commands of each caller.
+    pub fn work_of(&self, counts: impl Iterator<Item = (Caller, usize)>) -> Micros {
         // A new leader knows only what commands have cost it as a follower.
         let inherited = self.meter.cost().filter(|_| self.backlog.total.cost.get().is_none());
-        callers.map(|caller| inherited.unwrap_or_else(|| self.backlog.cost(caller))).sum::<Work>() as Micros
+        let cost = |caller| inherited.unwrap_or_else(|| self.backlog.cost(caller));
+        counts.map(|(caller, count)| cost(caller) * count as Work).sum::<Work>() as Micros
+    }
+
+    /// Whether no other caller has an unapplied command.
+    pub fn is_alone_in_log(&self, caller: Caller) -> bool {
+        self.backlog.traffic(caller).map_or(0, |traffic| traffic.unapplied_count) == self.backlog.total.unapplied_count
+    }
+
+    pub fn has_uncommitted(&self) -> bool {
+        self.backlog.has_uncommitted()
     }
 
     pub fn is_leader_slow(&self) -> bool {

@@ -3,8 +3,10 @@
 use std::collections::HashSet;
 
 use super::Core;
+use crate::requests::pending::Source;
+use crate::types::budget::Account;
 use crate::types::error::Error;
-use crate::types::request::Token;
+use crate::types::request::{Token, NO_GROUP};
 
 impl Core {
     /// Rejects client calls that have waited two election timeouts for a leader, since another node may know
@@ -36,12 +38,20 @@ impl Core {
         self.requests.abandon(&self.local, token, error);
     }
 
-    /// Drops requests whose callers are gone. A request that has reached a leader proceeds; any other is
+    /// Drops requests whose callers are gone. A request that has reached a leader may proceed; any other is
     /// never sent.
     pub fn forget_calls(&mut self, gone: &HashSet<Token>) {
-        for request in self.requests.select(|pending| gone.contains(&pending.token)) {
+        let withdrawn = self.requests.select(|pending| gone.contains(&pending.token)).into_iter().collect();
+        self.prepare.detach_withdrawn(&self.local, &self.requests, &withdrawn);
+        for request in withdrawn {
             self.requests.forget(request);
         }
+    }
+
+    /// Notes that the client with this account will send no more calls (S39, admission).
+    pub fn client_closed(&mut self, client: &Account) {
+        let caller = Source::of_client(client, NO_GROUP).caller(self.local.id, None);
+        self.prepare.detach_closed(&self.local, &self.requests, caller);
     }
 
     /// Completes requests that their callers have cancelled. A request that has reached a leader proceeds;

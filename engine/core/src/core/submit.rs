@@ -161,19 +161,17 @@ impl Core {
     /// Like [`Core::submit`], for the client with this account. Clients take turns (S39, admission).
     pub fn submit_for(&mut self, client: &Account, token: Token, request: Request, timeout: Option<Micros>) {
         let number = self.requests.next_number();
-        let source = Source { client: (client.id() as u32).max(1), group: request.group() };
+        let source = Source::of_client(client, request.group());
         self.submit(token, request, timeout);
         self.requests.set_source(number, source);
     }
 
     /// Submits commands that the leader admits together. Each gets its own completion later.
-    pub fn propose(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
+    pub fn propose(&mut self, mut proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
         let first = self.requests.next_number();
         let group = if proposals.len() > 1 { group_id(self.local.start, first) } else { NO_GROUP };
         if group != NO_GROUP {
-            if let Err(error) = self.requests.check_group_room(&self.local, &proposals) {
-                return proposals.iter().for_each(|(token, _)| self.requests.answer(*token, Err(error.clone())));
-            }
+            self.requests.reject_excess_of_group(&self.local, &mut proposals);
         }
         self.propose_each(proposals, timeout);
         self.requests.set_source(first, Source { client: 0, group });

@@ -3,7 +3,7 @@
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::prepare::PrepareStep;
+use crate::prepare::{has_larger_queue, PrepareStep};
 use crate::requests::queries::Queries;
 use crate::requests::Requests;
 use crate::types::budget::{to_size, CoreUsage, COPIES};
@@ -34,7 +34,7 @@ pub(super) fn usage(
     ];
     CoreUsage {
         pending: to_size(pending.all),
-        uncommitted: to_size(appended.saturating_add(held)),
+        uncommitted: to_size(if has_larger_queue(local) { appended } else { appended.saturating_add(held) }),
         unwritten: to_size(unwritten),
         cached: to_size(log.cached_bytes()),
         total: to_size(total.into_iter().fold(0, u64::saturating_add)),

@@ -1,10 +1,11 @@
 //! Tests of what waits for admission: copies, groups, renewals and pauses (S39, admission).
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use crate::clock::Micros;
 use crate::test_cores::{follower, forwarded, forwarding, leader, let_in, lone_leader};
-use crate::types::budget::Account;
+use crate::types::budget::{Account, Budget};
 use crate::types::error::{Committed, Result};
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::request::{Attempt, InSession, Reply, Request, Token, FIRST_INTERNAL_TOKEN};
@@ -21,6 +22,9 @@ struct Leader {
     batches: VecDeque<(u64, Micros)>,
     results: BTreeMap<Token, Result<Reply>>,
     session: u64,
+    /// The number of commands that the state machine has received.
+    command_count: usize,
+    peak_uncommitted_bytes: u64,
 }
 
 impl Leader {
@@ -29,7 +33,14 @@ impl Leader {
         (core.local.config.format, core.local.config.activate_format) = (format, true);
         core.submit(1, Request::OpenSession, None);
 
-        let mut leader = Leader { core, batches: VecDeque::new(), results: BTreeMap::new(), session: 0 };
+        let mut leader = Leader {
+            core,
+            batches: VecDeque::new(),
+            results: BTreeMap::new(),
+            session: 0,
+            command_count: 0,
+            peak_uncommitted_bytes: 0,
+        };
         leader.run_for(SECOND);
         let Some(Ok(Reply::Session(session))) = leader.results.remove(&1) else { panic!("no session") };
         Leader { session, ..leader }
@@ -46,10 +57,12 @@ impl Leader {
             self.core.expire();
 
             let actions = self.core.poll();
+            self.peak_uncommitted_bytes = self.peak_uncommitted_bytes.max(self.core.requests.uncommitted_bytes());
             actions.writes.iter().for_each(|write| self.core.written(write.number));
             self.results.extend(actions.completions.into_iter().map(|it| (it.token, it.result)));
             for request in actions.machine {
                 let MachineRequest::Apply(batch) = request else { continue };
+                self.command_count += batch.entries.len();
                 let begin = self.batches.back().map_or(now, |(_, end)| *end);
                 self.batches.push_back((batch.id, begin + batch.entries.len() as u64 * COST_US));
             }
@@ -59,6 +72,26 @@ impl Leader {
     fn send(&mut self, token: Token, sequence: u64, data: &'static str, attempt: Attempt) {
         let place = InSession { session: self.session, sequence, first_open: 1, attempt };
         self.core.submit(token, Request::ProposeInSession(place, data.into()), None);
+    }
+
+    fn send_plain(&mut self, client: &Account, tokens: Range<Token>, timeout: Option<Micros>) {
+        tokens.for_each(|token| self.core.submit_for(client, token, Request::Propose("x".into()), timeout));
+    }
+
+    /// Sends `count` commands, and closes their client a second later. Uses the tokens up to `count`.
+    fn send_and_close(&mut self, count: u64, in_session: bool) {
+        let client = Account::default();
+        if in_session {
+            (1..=count).for_each(|sequence| self.send(sequence, sequence, "x", Attempt::default()));
+        } else {
+            self.send_plain(&client, 1..count + 1, None);
+        }
+        self.run_for(SECOND);
+
+        self.core.forget_calls(&(1..=count).collect());
+        self.run_for(SECOND / 4);
+        self.core.submit(0, Request::CloseSession(self.session), None);
+        self.core.client_closed(&client);
     }
 
     fn index(&self, token: Token) -> Option<u64> {
@@ -181,14 +214,111 @@ fn s39_the_limits_of_a_node_do_not_split_a_group() {
 
         let mut counts: Vec<_> = (1..=4).map(|group| tokens(group).filter_map(|it| leader.index(it)).count()).collect();
         counts.dedup();
-        assert_eq!((counts, leader.results.len()), (vec![4, 0], 16), "{setting:?}");
+        let expected = if setting.1 == 10_000 { vec![4] } else { vec![4, 0] };
+        assert_eq!((counts, leader.results.len()), (expected, 16), "{setting:?}");
+    }
+}
+
+#[test]
+fn s39_a_group_that_can_never_fit_completes_if_its_rest_is_resubmitted() {
+    for setting in [(10_000, 1000), (1 << 20, 10)] {
+        let mut leader = Leader::new(1);
+        (leader.core.local.config.max_pending_bytes, leader.core.local.config.max_pending_proposals) = setting;
+        let mut rest: Vec<Token> = (1..=25).collect();
+        for first_rejected in [11, 21, 26] {
+            leader.core.propose(rest.iter().map(|token| (*token, vec![0; 1000].into())).collect(), None);
+            leader.run_for(SECOND);
+
+            rest.retain(|token| leader.index(*token).is_none());
+            assert_eq!(rest, (first_rejected..=25).collect::<Vec<_>>());
+            for error in rest.iter().map(|token| leader.results[token].as_ref().unwrap_err()) {
+                assert!(error.retryable() && error.message.contains("smaller batches"), "{error}");
+            }
+        }
+    }
+}
+
+#[test]
+fn s39_waiting_commands_do_not_count_towards_a_lowered_uncommitted_limit() {
+    for size in [300, 900, 1500] {
+        let mut leader = Leader::new(1);
+        leader.core.local.config.max_uncommitted_size = 2000;
+        for token in 1..=60 {
+            leader.core.submit(token, Request::Propose(vec![0; size].into()), None);
+            leader.run_for(COST_US / 4);
+        }
+        leader.run_for(3 * SECOND);
+        assert_eq!(leader.results.values().flatten().count(), 60, "{size}");
+        assert!(leader.peak_uncommitted_bytes <= 2000, "{size}");
+    }
+}
+
+#[test]
+fn s39_the_commands_of_a_closed_client_precede_the_next_callers_unless_they_are_many() {
+    for (count, in_session) in [(80, false), (80, true), (200, false), (200, true)] {
+        let mut leader = Leader::new(1);
+        leader.send_and_close(count, in_session);
+        leader.run_for(2000);
+        leader.core.submit(1000, Request::Propose("next".into()), None);
+        leader.run_for(SECOND);
+        assert_eq!(leader.index(1000).is_some(), count == 200);
+
+        leader.run_for(8 * SECOND);
+        assert_eq!(leader.command_count as u64, count + 1);
+        assert!(leader.results[&0].is_ok());
+    }
+}
+
+#[test]
+fn s39_the_commands_of_a_closed_client_are_dropped_under_overload() {
+    for (count, rejections, in_session) in [(80, 1, false), (80, 1, true), (500, 0, false), (500, 0, true)] {
+        let mut leader = Leader::new(1);
+        leader.core.note_overload_timeouts(rejections);
+        leader.send_and_close(count, in_session);
+        leader.run_for(5 * SECOND);
+        assert!(leader.command_count < 50, "{}", leader.command_count);
+    }
+}
+
+#[test]
+fn s39_a_client_does_not_wait_behind_the_commands_that_it_has_cancelled() {
+    for is_noticed_first in [false, true] {
+        let (mut leader, client) = (Leader::new(1), Account::default());
+        leader.send_plain(&client, 1..200, None);
+        leader.run_for(SECOND);
+        leader.send_plain(&client, 200..201, None);
+        if !is_noticed_first {
+            leader.run_for(2000);
+        }
+        leader.core.forget_calls(&(1..200).collect());
+        leader.run_for(SECOND);
+        assert!(leader.index(200).is_some());
+    }
+}
+
+#[test]
+fn s39_short_lived_clients_at_five_times_the_capacity_do_not_delay_a_light_one() {
+    for timeout in [None, Some(SECOND / 5), Some(5 * SECOND)] {
+        let (mut leader, budget) = (Leader::new(1), Budget::for_replies(u64::MAX));
+        for round in 1..=40 {
+            let (client, tokens) = (budget.account(), round * 100..round * 100 + 31);
+            leader.send(round, round, "light", Attempt::default());
+            leader.send_plain(&client, tokens.clone(), timeout);
+            leader.run_for(4000);
+            leader.core.client_closed(&client);
+            leader.core.forget_calls(&tokens.collect());
+            leader.run_for(SECOND / 4);
+
+            assert!(round <= 8 || leader.index(round - 3).is_some(), "{timeout:?}: {round}");
+            assert!(leader.core.prepare.held.len() < 350);
+        }
     }
 }
 
 #[test]
 fn s39_a_full_queue_does_not_split_a_forwarded_group() {
     let mut core = leader(3, true);
-    core.local.config.max_uncommitted_size = 1000;
+    (core.local.config.max_pending_bytes, core.local.config.max_uncommitted_size) = (1000, 1000);
     let held = [(7, 2000), (7, 1), (8, 900), (8, 900)].map(|(group, size)| {
         let mut piece = forward([(0, size)]);
         piece.proposals[0].group = group;
@@ -232,7 +362,7 @@ fn s39_the_decision_on_a_group_holds_for_its_later_pieces() {
 
 #[test]
 fn s39_an_application_that_fills_its_node_leaves_room_for_clients_and_renewals() {
-    for setting in [(100_000, 1 << 20, 1000), (1 << 20, 100_000, 1000), (1 << 20, 1 << 20, 100)] {
+    for setting in [(100_000, 1 << 20, 1000), (100_000, 100_000, 1000), (1 << 20, 1 << 20, 100)] {
         let mut leader = Leader::new(1);
         let config = &mut leader.core.local.config;
         config.set("renewal_prefixes", "72").unwrap();
@@ -261,7 +391,7 @@ fn forward(commands: impl IntoIterator<Item = (u32, usize)>) -> Forward {
 #[test]
 fn s39_a_full_queue_rejects_only_the_heavy_caller_of_a_forward() {
     let mut core = leader(3, true);
-    core.local.config.max_uncommitted_size = 1000;
+    (core.local.config.max_pending_bytes, core.local.config.max_uncommitted_size) = (1000, 1000);
     let commands = forward([(1, 1000), (2, 20), (1, 20), (3, 20)]);
     core.prepare.hold_forward(&core.local, &core.requests, 2, commands).unwrap();
 

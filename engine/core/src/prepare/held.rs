@@ -32,6 +32,16 @@ impl Waiter {
     }
 }
 
+/// How a held proposal competes for the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Priority {
+    Normal,
+    /// Its client has left, so it gets only the room that no other caller wants.
+    Detached,
+    /// Its client has left, and it does not wait.
+    Exempt,
+}
+
 /// A proposal that is neither logged nor answered.
 #[derive(Debug)]
 pub(super) struct Held {
@@ -41,6 +51,7 @@ pub(super) struct Held {
     pub caller: Caller,
     pub source: Source,
     pub arrival: Arrival,
+    pub priority: Priority,
     /// When it stops waiting, which is shortly before its caller does.
     pub deadline: Option<Micros>,
     /// One for each copy of the command, oldest first.
@@ -69,7 +80,7 @@ impl Held {
     pub fn only_route(&self) -> Option<NodeId> {
         let waiter = self.waiters.last()?;
         let can_move = self.source.is_client() && (self.place.is_some() || waiter.forward.is_none());
-        (!can_move).then_some(waiter.origin.node)
+        (!can_move || self.priority != Priority::Normal).then_some(waiter.origin.node)
     }
 
     fn add_copy(&mut self, copy: Held) {
@@ -139,8 +150,27 @@ impl HeldCommands {
         if waits { &mut self.waiting } else { self.ready.entry(command.caller).or_default() }.insert(ticket);
     }
 
-    /// Whether a request still waits for this command. If none does, the command is removed.
+    /// Keeps a ready command without its client, at most until `deadline`.
+    pub fn detach(&mut self, ticket: Ticket, priority: Priority, deadline: Micros) {
+        self.take(ticket);
+        if let Some(command) = self.all.get_mut(&ticket).filter(|command| command.priority != Priority::Exempt) {
+            command.priority = priority;
+            command.deadline = Some(command.deadline.map_or(deadline, |own| own.min(deadline)));
+        }
+        self.put_back(ticket, false);
+    }
+
+    /// Whether the client of this command has left. One that has sent another since has merely cancelled it.
+    pub fn is_detached(&self, ticket: Ticket) -> bool {
+        let has_left = |command: &Held| command.priority != Priority::Normal;
+        self.get(ticket).is_some_and(|command| has_left(command) && self.newest_of(command.caller).is_none_or(has_left))
+    }
+
+    /// Whether this command is detached, or a request still waits for it. Otherwise the command is removed.
     pub fn is_awaited(&mut self, ticket: Ticket, requests: &Requests, term: u64) -> bool {
+        if self.is_detached(ticket) {
+            return true;
+        }
         let Some(command) = self.all.get_mut(&ticket) else { return false };
         command.waiters.retain(|it| it.forward.is_some() || requests.is_forwarded(it.origin.sequence, term));
         let is_awaited = !command.waiters.is_empty();
@@ -168,6 +198,18 @@ impl HeldCommands {
         self.all.values().nth_back(self.all.len() / 3).map(|command| command.arrival)
     }
 
+    pub fn ready_of(&self, caller: Caller) -> impl Iterator<Item = Ticket> + '_ {
+        self.ready.get(&caller).into_iter().flatten().copied()
+    }
+
+    pub fn ready_counts(&self) -> impl Iterator<Item = (Caller, usize)> + '_ {
+        self.ready.iter().map(|(caller, tickets)| (*caller, tickets.len()))
+    }
+
+    pub fn has_commands_of_session(&self, session: u64) -> bool {
+        self.names.range((session, 0)..=(session, u64::MAX)).next().is_some()
+    }
+
     pub fn head_of(&self, caller: Caller) -> Option<Ticket> {
         self.ready.get(&caller)?.first().copied()
     }
@@ -182,7 +224,7 @@ impl HeldCommands {
 
     /// Returns a caller's first ready command, and those that must be admitted with it.
     pub fn group(&self, caller: Caller) -> impl Iterator<Item = Ticket> + '_ {
-        let mut tickets = self.ready.get(&caller).into_iter().flatten().copied();
+        let mut tickets = self.ready_of(caller);
         let group_of = |ticket: Ticket| self.get(ticket).map(|command| command.source.group);
         let first = tickets.next();
         let group = first.and_then(group_of).filter(|group| *group != NO_GROUP);
@@ -268,6 +310,10 @@ impl HeldCommands {
 
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub fn size_of(&self, ticket: Ticket) -> u64 {
+        self.get(ticket).map_or(0, |command| command.data.len() as u64)
     }
 
     pub fn bytes_of(&self, caller: Caller) -> u64 {

@@ -12,7 +12,8 @@
 //! runs one batch, `fragments` lets a command span rounds, and `quota` decides how many commands fit.
 //!
 //! Commands that wait for admission use the same queue (S39, admission). `turns` chooses the next ones, which skip the
-//! round unless one needs a verdict. `copies` answers the retries of logged commands.
+//! round unless one needs a verdict. `copies` answers the retries of logged commands, and `detached` keeps the commands
+//! of clients that have closed.
 //!
 //! Invariants:
 //! - At most one batch is prepared or uncommitted at a time.
@@ -23,6 +24,7 @@
 #[cfg(test)]
 mod admission_tests;
 mod copies;
+mod detached;
 mod fragments;
 pub(crate) mod held;
 pub(crate) mod quota;
@@ -76,6 +78,8 @@ pub(crate) struct PrepareStep {
     pub admission: AdmissionControl,
     /// Entries that need no verdict. They follow the accepted commands of the current or next round.
     extra: Vec<Held>,
+    /// Requests to close a session. They join `extra` after the detached commands of that session.
+    closes: Vec<Held>,
     round: Option<Round>,
     spanning: Option<Spanning>,
     /// The answers of the current round.
@@ -113,6 +117,11 @@ fn has_prepare_format(local: &Local) -> bool {
     local.cluster.format().number >= PREPARE_FORMAT
 }
 
+/// Whether `max_pending_bytes` limits the held and uncommitted commands together, instead of `max_uncommitted_size`.
+pub(crate) fn has_larger_queue(local: &Local) -> bool {
+    local.config.prepare != PrepareMode::Always && local.config.max_pending_bytes > local.config.max_uncommitted_size
+}
+
 impl PrepareStep {
     pub fn next_deadline(&self) -> Option<Micros> {
         self.held.next_deadline()
@@ -131,7 +140,7 @@ impl PrepareStep {
     /// last of their deadlines. False if there are none, since those on their way may be any amount.
     pub fn can_finish_commands_of(&self, member: NodeId, now: Micros, max_work: Micros) -> bool {
         let commands = || self.held.iter().filter(|command| command.only_route() == Some(member));
-        let work = self.admission.work_of(commands().map(|command| command.caller));
+        let work = self.admission.work_of(commands().map(|command| (command.caller, 1)));
         let deadline = commands().map(|command| command.arrival.deadline().unwrap_or(Micros::MAX)).max();
         work <= max_work && deadline.is_some_and(|deadline| now.saturating_add(work) <= deadline)
     }
@@ -234,6 +243,7 @@ impl PrepareStep {
         self.release_confirmed(pipeline, requests);
         self.answer_copies(local, pipeline, requests);
         self.expire_held(local);
+        self.release_closes(local, requests);
     }
 
     /// Whether a round is under way, or a command has further fragments.

@@ -195,7 +195,9 @@ impl PrepareStep {
         let term = self.term;
         let mut candidates = match self.offers_all() {
             true => self.held.take_ready(),
-            false => self.take_turns(local, last_index, |held, ticket| held.is_awaited(ticket, requests, term)),
+            false => {
+                self.take_turns(local, requests, last_index, |held, ticket| held.is_awaited(ticket, requests, term))
+            }
         }
         .into_iter();
         for ticket in candidates.by_ref() {

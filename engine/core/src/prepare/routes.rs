@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 
-use super::held::{Held, Waiter};
+use super::held::{Held, Priority, Waiter};
 use super::turns::is_exempt;
 use super::unlogged::Answer;
-use super::{has_prepare_format, PrepareStep};
+use super::{has_larger_queue, has_prepare_format, PrepareStep};
 use crate::admission::Caller;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::{answer_margin, micros, Micros};
@@ -60,6 +60,14 @@ fn caller_of(local: &Local, node: NodeId, source: Source, session: Option<u64>, 
     }
 }
 
+/// Returns the name and the value of the setting that limits the held and uncommitted commands together.
+fn queue_setting(local: &Local) -> (&'static str, u64) {
+    match has_larger_queue(local) {
+        true => ("max_pending_bytes", local.config.max_pending_bytes),
+        false => ("max_uncommitted_size", local.config.max_uncommitted_size),
+    }
+}
+
 impl PrepareStep {
     /// Decides whether `count` commands from one source may enter the queue. The decision on the first commands of a
     /// member's group holds for the rest, which that member's `max_pending_bytes` bounds.
@@ -94,13 +102,14 @@ impl PrepareStep {
         count: u64,
         bytes: u64,
     ) -> Result<()> {
-        let setting = local.config.max_uncommitted_size;
+        let (name, setting) = queue_setting(local);
         let limit = limit_for(bytes, setting);
         let used = self.held.bytes().saturating_add(uncommitted_bytes);
         let own = self.held.bytes_of(caller).saturating_add(bytes);
         let is_light = own.saturating_add(uncommitted_bytes) <= limit && fits_light_reserve(own, used, setting);
 
-        let count = count.saturating_add(self.held.len()).saturating_add(self.extra.len() as u64);
+        let others = self.extra.len().saturating_add(self.closes.len());
+        let count = count.saturating_add(self.held.len()).saturating_add(others as u64);
         let bytes = bytes.saturating_add(used);
         // Each member may have that many, so that a full one does not shut out the others.
         let per_member = max_pending_with_reserve(local);
@@ -110,7 +119,7 @@ impl PrepareStep {
         }
         let text = format!(
             "{count} commands with {bytes} bytes are waiting on the leader, which exceeds max_pending_proposals or \
-             max_uncommitted_size; retry with backoff"
+             {name}; retry with backoff"
         );
         Err(Error::not_done(ErrorCode::Overloaded, text))
     }
@@ -127,7 +136,11 @@ impl PrepareStep {
         let ProposalPayload { kind, data, place } = payload;
         let deadline = timeout.map(|left| local.now.saturating_add(left.saturating_sub(answer_margin(left))));
         let arrival = self.admission.arrival(local.now, timeout);
-        let held = Held { kind, data, place, caller, source, arrival, deadline, waiters: vec![waiter] };
+        let priority = Priority::Normal;
+        let held = Held { kind, data, place, caller, source, arrival, priority, deadline, waiters: vec![waiter] };
+        if kind == EntryKind::CloseSession {
+            return self.closes.push(held);
+        }
         if !kind.is_command() {
             return self.extra.push(held);
         }
@@ -227,7 +240,8 @@ impl PrepareStep {
         let place = (kind == EntryKind::CommandInSession).then_some(place);
 
         // A command in the reserve must not keep the rejected rest of its frame in memory.
-        let is_nearly_full = self.held.bytes() > local.config.max_uncommitted_size / 2;
+        let (_, limit) = queue_setting(local);
+        let is_nearly_full = self.held.bytes() > limit / 2;
         let data = if is_nearly_full { Bytes::copy_from_slice(&proposal.data) } else { proposal.data.clone() };
         let payload = ProposalPayload { kind, data, place };
         self.hold(local, payload, Source::of(proposal), caller, proposal.timeout(), waiter);
@@ -345,7 +359,8 @@ impl PrepareStep {
     }
 
     fn waiters(&self) -> impl Iterator<Item = Waiter> + '_ {
-        let held = self.held.iter().chain(&self.extra).flat_map(|held| held.waiters.iter().copied());
+        let held =
+            self.held.iter().chain(&self.extra).chain(&self.closes).flat_map(|held| held.waiters.iter().copied());
         let answers = self.unconfirmed.iter().flat_map(|round| &round.answers).chain(&self.answers);
         answers.map(|(waiter, _)| *waiter).chain(held)
     }
@@ -360,7 +375,7 @@ impl PrepareStep {
                 requests.forget(request);
             }
         }
-        (self.held, self.copies, self.extra, self.answers) = Default::default();
+        (self.held, self.copies, self.extra, self.closes, self.answers) = Default::default();
     }
 
     /// Returns the answers that keep the senders of held forwards from giving them up. Called on every tick.

@@ -4,9 +4,9 @@ use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::held::{Held, HeldCommands, Ticket};
+use super::held::{Held, HeldCommands, Priority, Ticket};
 use super::round::Judged;
-use super::{has_prepare_format, PrepareStep};
+use super::{has_larger_queue, has_prepare_format, PrepareStep};
 use crate::admission::{AdmissionControl, Allowance, Arrival, Caller, Candidate, Decision, Turn};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
@@ -16,9 +16,9 @@ use crate::requests::Requests;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::prepare::PrepareMode;
 
-/// Whether a command depends on a member that is closing.
+/// Whether a command does not wait, because its client or the member that it depends on is closing.
 pub(super) fn is_exempt(control: &AdmissionControl, command: &Held) -> bool {
-    command.only_route().is_some_and(|member| control.is_exempt(member))
+    command.priority == Priority::Exempt || command.only_route().is_some_and(|member| control.is_exempt(member))
 }
 
 /// Whether a command's fate does not depend on the room in the log.
@@ -37,6 +37,8 @@ struct Selection<'a> {
     runs_in_step: bool,
     /// Looked up on demand, because that walks the queue.
     newest_third: OnceCell<Option<Arrival>>,
+    /// The bytes that may still be logged before the next commit.
+    byte_room: u64,
     admitted: Vec<Ticket>,
     too_late: Vec<Ticket>,
     abandoned: Vec<Ticket>,
@@ -46,7 +48,13 @@ impl Selection<'_> {
     /// Serves the callers with the least recent work first. `is_wanted` removes a command if it returns false.
     fn run(&mut self, held: &mut HeldCommands, is_wanted: impl Fn(&mut HeldCommands, Ticket) -> bool) {
         let with_turn = |(caller, ticket)| {
-            let turn = if is_decided(self.control, held, ticket) { Turn::Decided } else { self.allowance.turn(caller) };
+            let turn = if is_decided(self.control, held, ticket) {
+                Turn::Decided
+            } else if held.is_detached(ticket) {
+                Turn::Detached
+            } else {
+                self.allowance.turn(caller)
+            };
             Reverse((turn, ticket, caller))
         };
         let mut turns: BinaryHeap<_> = held.heads().map(with_turn).collect();
@@ -62,6 +70,7 @@ impl Selection<'_> {
             let Some(next) = held.head_of(caller) else { continue };
             let turn = match turn {
                 Turn::Decided if is_decided(self.control, held, next) => Turn::Decided,
+                _ if held.is_detached(next) => Turn::Detached,
                 // A heavy caller keeps its turn for this pass. Batches with few callers show what each one's commands cost.
                 Turn::Heavy(_) => Turn::Heavy(0),
                 _ => self.allowance.turn(caller),
@@ -102,15 +111,28 @@ impl Selection<'_> {
             return Some(Decision::Admit);
         }
 
+        if !self.has_byte_room(held, caller, first) {
+            return Some(Decision::AllWait);
+        }
+
         let decision = self.allowance.take(candidate);
         if decision == Decision::Admit {
             let group = held.take_group(caller);
             for _ in 1..group.len() {
                 self.allowance.take(candidate);
             }
+            self.byte_room = self.byte_room.saturating_sub(group.iter().map(|ticket| held.size_of(*ticket)).sum());
             self.admitted.extend(group);
         }
         Some(decision)
+    }
+
+    fn has_byte_room(&self, held: &HeldCommands, caller: Caller, ticket: Ticket) -> bool {
+        let goes_alone = self.admitted.is_empty() && !self.control.has_uncommitted();
+        held.size_of(ticket) <= self.byte_room
+            || goes_alone
+            || caller == Caller::Renewals
+            || is_decided(self.control, held, ticket)
     }
 
     /// Whether to fail a command before its deadline. That rests on estimates, so it must gain something: either a
@@ -158,15 +180,19 @@ impl PrepareStep {
     pub(super) fn take_turns(
         &mut self,
         local: &Local,
+        requests: &Requests,
         last_index: u64,
         is_wanted: impl Fn(&mut HeldCommands, Ticket) -> bool,
     ) -> Vec<Ticket> {
+        // The other half is for commands that find the queue empty, and would be rejected at the limit.
+        let max_bytes = if has_larger_queue(local) { local.config.max_uncommitted_size / 2 } else { u64::MAX };
         let mut selection = Selection {
             control: &self.admission,
             allowance: self.admission.allowance(last_index),
             now: local.now,
             runs_in_step: local.config.prepare == PrepareMode::Always && has_prepare_format(local),
             newest_third: OnceCell::new(),
+            byte_room: max_bytes.saturating_sub(requests.uncommitted_bytes()),
             admitted: Vec::new(),
             too_late: Vec::new(),
             abandoned: Vec::new(),
@@ -198,7 +224,7 @@ impl PrepareStep {
     ) -> Judged {
         // A client may be between two attempts, and its command must not lose its place.
         let term = self.term;
-        let tickets = self.take_turns(local, last_index, |held, ticket| {
+        let tickets = self.take_turns(local, requests, last_index, |held, ticket| {
             held.get(ticket).is_some_and(Held::is_in_client_session) || held.is_awaited(ticket, requests, term)
         });
 

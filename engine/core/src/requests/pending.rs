@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::operation::Operation;
 use crate::admission::{Caller, Candidate};
 use crate::clock::{answer_margin, Micros};
+use crate::types::budget::Account;
 use crate::types::cluster::NodeId;
 use crate::types::request::{Group, Token, FIRST_INTERNAL_TOKEN, NO_GROUP};
 use crate::types::wire::ForwardedProposal;
@@ -34,6 +35,10 @@ pub(crate) struct Source {
 impl Source {
     pub fn of(proposal: &ForwardedProposal) -> Self {
         Source { client: proposal.client, group: proposal.group }
+    }
+
+    pub fn of_client(client: &Account, group: Group) -> Self {
+        Source { client: (client.id() as u32).max(1), group }
     }
 
     pub fn is_client(self) -> bool {

@@ -29,6 +29,17 @@ pub(crate) fn max_pending_with_reserve(local: &Local) -> u64 {
     setting.saturating_add(light_reserve(setting))
 }
 
+/// Returns how many of the first commands fit on a node that has `count` pending requests of `used` bytes.
+fn count_fitting(local: &Local, commands: &[(Token, Bytes)], mut count: u64, mut used: u64) -> usize {
+    let first_excess = commands.iter().position(|(_, command)| {
+        let bytes = command.len() as u64;
+        count = count.saturating_add(1);
+        used = used.saturating_add(bytes);
+        count > local.config.max_pending_proposals || used > limit_for(bytes, local.config.max_pending_bytes)
+    });
+    first_excess.unwrap_or(commands.len())
+}
+
 impl Requests {
     /// Queries and watches are counted separately.
     fn pending_count(&self) -> u64 {
@@ -46,21 +57,32 @@ impl Requests {
         Ok(())
     }
 
-    /// Checks that all commands of a group may be pending, so that the limits do not split it.
-    pub(crate) fn check_group_room(&self, local: &Local, commands: &[(Token, Bytes)]) -> Result<()> {
-        let (mut count, mut used) = (self.pending_count(), self.bytes.all);
-        for (_, command) in commands {
-            let bytes = command.len() as u64;
-            count = count.saturating_add(1);
-            used = used.saturating_add(bytes);
-            if count > local.config.max_pending_proposals || used > limit_for(bytes, local.config.max_pending_bytes) {
-                return overloaded(format!(
-                    "with this batch, at least {count} requests of {used} bytes would be pending on this node, which \
-                     exceeds max_pending_proposals or max_pending_bytes"
-                ));
-            }
+    /// Rejects a whole group that has no room, so that the limits do not split it. If it could never fit, its first
+    /// commands stay, so that a caller who resubmits the rejected ones makes progress.
+    pub(crate) fn reject_excess_of_group(&mut self, local: &Local, commands: &mut Vec<(Token, Bytes)>) {
+        let (count, pending, used) = (commands.len(), self.pending_count(), self.bytes.all);
+        let fitting = count_fitting(local, commands, pending, used);
+        if fitting == count {
+            return;
         }
-        Ok(())
+
+        let can_ever_fit = count_fitting(local, commands, 0, 0) == count;
+        let text = if can_ever_fit {
+            format!(
+                "{pending} requests of {used} bytes are pending on this node, so this batch would exceed \
+                 max_pending_proposals or max_pending_bytes; try again later"
+            )
+        } else {
+            format!(
+                "this batch of {count} commands exceeds max_pending_proposals ({}) or max_pending_bytes ({}), so all \
+                 but the first {fitting} were rejected; send the rest in smaller batches, or raise the limit",
+                local.config.max_pending_proposals, local.config.max_pending_bytes
+            )
+        };
+        let error = Error::not_done(ErrorCode::Overloaded, text);
+        for (token, _) in commands.split_off(if can_ever_fit { 0 } else { fitting }) {
+            self.answer(token, Err(error.clone()));
+        }
     }
 
     /// Whether a command may exceed the limits of this node. Renewals may, and so may clients if its own application

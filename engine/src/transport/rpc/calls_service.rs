@@ -84,6 +84,7 @@ impl CallReader {
             () = answers.stalled(stall) => Err(Status::aborted("the client is not reading its replies")),
             _ = stop.wait_for(|stop| *stop) => Err(Status::unavailable("the node is closing")),
         });
+        self.gate.report_closed();
     }
 
     async fn read(&mut self) -> Result<(), Status> {

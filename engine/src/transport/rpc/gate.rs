@@ -47,6 +47,10 @@ impl Gate {
         }
     }
 
+    pub fn report_closed(&self) {
+        let _ = self.shared.incoming.send(Incoming::ClientClosed(self.account.clone()));
+    }
+
     /// Submits a request and waits for the reply.
     pub async fn ask(&self, request: Request, timeout: Timeout) -> Result<Reply> {
         let (answer, answered) = oneshot::channel();

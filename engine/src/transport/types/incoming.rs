@@ -150,6 +150,8 @@ pub enum Incoming {
     Backup(BackupRequest),
     /// This many calls have failed for overload in a client, before it could send them.
     OverloadTimeouts(u32),
+    /// A client's call stream has ended.
+    ClientClosed(Account),
     /// A request from a client or a joining node. `answer.is_closed()` means that the caller has stopped waiting.
     Call {
         client: Account,
