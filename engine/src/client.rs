@@ -181,11 +181,6 @@ impl Client {
             self.pending.release(requests, bytes);
             Err(error)
         };
-        if requests > MAX_PENDING {
-            let text =
-                format!("this batch has {requests} commands, and a client takes {MAX_PENDING}; send smaller batches");
-            return refuse(Error::not_done(ErrorCode::Overloaded, text));
-        }
         let full = count.saturating_add(requests) > MAX_PENDING
             || (count > 0 && held.saturating_add(bytes) > MAX_PENDING_BYTES);
         if full {

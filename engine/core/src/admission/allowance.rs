@@ -54,8 +54,6 @@ pub(crate) enum Turn {
     Light,
     /// The caller's recent work, in steps.
     Heavy(u64),
-    /// The commands of clients that have left.
-    Detached,
 }
 
 struct CallerRoom {

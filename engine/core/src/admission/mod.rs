@@ -255,6 +255,15 @@ impl AdmissionControl {
         counts.map(|(caller, count)| cost(caller) * count as Work).sum::<Work>() as Micros
     }
 
+    /// The estimated time to apply the commands that are already logged.
+    pub fn unapplied_work(&self) -> Micros {
+        self.backlog.unapplied_work as Micros
+    }
+
+    pub fn has_measured_cost(&self) -> bool {
+        self.backlog.total.cost.get().is_some()
+    }
+
     /// Whether no other caller has an unapplied command.
     pub fn is_alone_in_log(&self, caller: Caller) -> bool {
         self.backlog.traffic(caller).map_or(0, |traffic| traffic.unapplied_count) == self.backlog.total.unapplied_count

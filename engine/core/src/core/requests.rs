@@ -51,7 +51,7 @@ impl Core {
     /// Notes that the client with this account will send no more calls (S39, admission).
     pub fn client_closed(&mut self, client: &Account) {
         let caller = Source::of_client(client, NO_GROUP).caller(self.local.id, None);
-        self.prepare.detach_closed(&self.local, &self.requests, caller);
+        self.prepare.detach(&self.local, &self.requests, caller);
     }
 
     /// Completes requests that their callers have cancelled. A request that has reached a leader proceeds;

@@ -24,6 +24,7 @@ struct Leader {
     session: u64,
     /// The number of commands that the state machine has received.
     command_count: usize,
+    last_command_index: Option<u64>,
     peak_uncommitted_bytes: u64,
 }
 
@@ -39,6 +40,7 @@ impl Leader {
             results: BTreeMap::new(),
             session: 0,
             command_count: 0,
+            last_command_index: None,
             peak_uncommitted_bytes: 0,
         };
         leader.run_for(SECOND);
@@ -63,6 +65,7 @@ impl Leader {
             for request in actions.machine {
                 let MachineRequest::Apply(batch) = request else { continue };
                 self.command_count += batch.entries.len();
+                self.last_command_index = batch.entries.last().map(|entry| entry.index).or(self.last_command_index);
                 let begin = self.batches.back().map_or(now, |(_, end)| *end);
                 self.batches.push_back((batch.id, begin + batch.entries.len() as u64 * COST_US));
             }
@@ -78,8 +81,8 @@ impl Leader {
         tokens.for_each(|token| self.core.submit_for(client, token, Request::Propose("x".into()), timeout));
     }
 
-    /// Sends `count` commands, and closes their client a second later. Uses the tokens up to `count`.
-    fn send_and_close(&mut self, count: u64, in_session: bool) {
+    /// Sends `count` commands, and closes their client a second later, just after the node has proposed `other_count`.
+    fn send_and_close(&mut self, count: u64, in_session: bool, other_count: u64) {
         let client = Account::default();
         if in_session {
             (1..=count).for_each(|sequence| self.send(sequence, sequence, "x", Attempt::default()));
@@ -88,8 +91,10 @@ impl Leader {
         }
         self.run_for(SECOND);
 
+        (0..other_count).for_each(|number| self.core.submit(2000 + number, Request::Propose("other".into()), None));
+        self.run_for(2000);
         self.core.forget_calls(&(1..=count).collect());
-        self.run_for(SECOND / 4);
+        self.run_for(2000);
         self.core.submit(0, Request::CloseSession(self.session), None);
         self.core.client_closed(&client);
     }
@@ -254,18 +259,21 @@ fn s39_waiting_commands_do_not_count_towards_a_lowered_uncommitted_limit() {
 }
 
 #[test]
-fn s39_the_commands_of_a_closed_client_precede_the_next_callers_unless_they_are_many() {
-    for (count, in_session) in [(80, false), (80, true), (200, false), (200, true)] {
-        let mut leader = Leader::new(1);
-        leader.send_and_close(count, in_session);
-        leader.run_for(2000);
-        leader.core.submit(1000, Request::Propose("next".into()), None);
-        leader.run_for(SECOND);
-        assert_eq!(leader.index(1000).is_some(), count == 200);
+fn s39_the_commands_of_a_closed_client_precede_the_next_callers_or_are_dropped() {
+    let cases = [(80, 0, true), (200, 0, false), (36, 1, true), (80, 1, false)];
+    for (count, other_count, are_kept) in cases {
+        for in_session in [false, true] {
+            let mut leader = Leader::new(1);
+            leader.send_and_close(count, in_session, other_count);
+            leader.run_for(2000);
+            leader.core.submit(1000, Request::Propose("next".into()), None);
+            leader.run_for(10 * SECOND);
 
-        leader.run_for(8 * SECOND);
-        assert_eq!(leader.command_count as u64, count + 1);
-        assert!(leader.results[&0].is_ok());
+            let case = (count, other_count, in_session);
+            assert_eq!(leader.last_command_index, leader.index(1000), "{case:?}");
+            assert_eq!(leader.command_count as u64 == count + other_count + 1, are_kept, "{case:?}");
+            assert!(leader.results[&0].is_ok());
+        }
     }
 }
 
@@ -274,7 +282,7 @@ fn s39_the_commands_of_a_closed_client_are_dropped_under_overload() {
     for (count, rejections, in_session) in [(80, 1, false), (80, 1, true), (500, 0, false), (500, 0, true)] {
         let mut leader = Leader::new(1);
         leader.core.note_overload_timeouts(rejections);
-        leader.send_and_close(count, in_session);
+        leader.send_and_close(count, in_session, 0);
         leader.run_for(5 * SECOND);
         assert!(leader.command_count < 50, "{}", leader.command_count);
     }
@@ -297,7 +305,7 @@ fn s39_a_client_does_not_wait_behind_the_commands_that_it_has_cancelled() {
 }
 
 #[test]
-fn s39_short_lived_clients_at_five_times_the_capacity_do_not_delay_a_light_one() {
+fn s39_closed_clients_at_five_times_the_capacity_do_not_delay_a_light_one() {
     for timeout in [None, Some(SECOND / 5), Some(5 * SECOND)] {
         let (mut leader, budget) = (Leader::new(1), Budget::for_replies(u64::MAX));
         for round in 1..=40 {

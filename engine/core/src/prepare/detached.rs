@@ -1,10 +1,11 @@
 //! The waiting commands of a client that has closed, or has stopped waiting for all of them (S39, admission).
 //!
-//! The client has reported their outcomes as unknown, so it is safe both to log them and to drop them.
+//! The client has reported their outcomes as unknown, so it is safe both to log them and to drop them. They are
+//! logged immediately or not at all, because later they could overwrite what the client's successor has written.
 
 use std::collections::BTreeSet;
 
-use super::held::{Held, Priority};
+use super::held::Held;
 use super::PrepareStep;
 use crate::admission::Caller;
 use crate::clock::Micros;
@@ -13,18 +14,18 @@ use crate::requests::Requests;
 use crate::types::entry_kind::number_of;
 use crate::types::prepare::PrepareMode;
 
-/// Commands are detached only while the whole queue has at most this much work.
-const MAX_QUEUED_WORK_US: Micros = 10_000_000;
-/// The most work that is logged at once for a closed client, because the next caller waits behind it.
-const MAX_EXEMPT_WORK_US: Micros = 3_000_000;
-/// The longest wait of a detached command, whatever its deadline.
+/// The most work that the next caller may have to wait for, if no other one is active.
+const MAX_WORK_ALONE_US: Micros = 3_000_000;
+/// The same beside other callers.
+const MAX_WORK_SHARED_US: Micros = 750_000;
+/// The longest wait of a detached command for a transaction, whatever its deadline.
 const MAX_WAIT_US: Micros = 30_000_000;
 
 impl PrepareStep {
     /// Detaches the commands without a session of each client that withdraws all of them, as it does before it closes.
     /// The `withdrawn` requests must still be pending.
     pub(crate) fn detach_withdrawn(&mut self, local: &Local, requests: &Requests, withdrawn: &BTreeSet<u64>) {
-        if local.config.prepare == PrepareMode::Always || !self.may_detach(local) {
+        if local.config.prepare == PrepareMode::Always {
             return;
         }
 
@@ -35,56 +36,54 @@ impl PrepareStep {
             let commands = self.held.ready_of(caller).filter_map(|ticket| self.held.get(ticket));
             let still_waits = commands.flat_map(|command| &command.waiters).any(|it| is_open(it.origin.sequence));
             if !still_waits {
-                self.detach(local, requests, caller, Priority::Detached);
+                self.detach(local, requests, caller);
             }
         }
     }
 
-    /// Keeps the commands of a client that has closed, unless the cluster is overloaded. Returns whether it does.
-    pub(crate) fn detach_closed(&mut self, local: &Local, requests: &Requests, caller: Caller) -> bool {
-        if self.held.head_of(caller).is_none() || !self.may_detach(local) {
-            return false;
-        }
-
-        let is_alone = self.held.heads().all(|(other, _)| other == caller) && self.admission.is_alone_in_log(caller);
-        let is_exempt = is_alone && self.queued_work() <= MAX_EXEMPT_WORK_US;
-        self.detach(local, requests, caller, if is_exempt { Priority::Exempt } else { Priority::Detached });
-        true
-    }
-
-    /// Logs each request to close a session, unless it would overtake commands that are kept.
+    /// Logs each request to close a session, unless it would overtake detached commands.
     pub(super) fn release_closes(&mut self, local: &Local, requests: &Requests) {
         for close in std::mem::take(&mut self.closes) {
             let session = number_of(&close.data);
-            let is_new = close.priority == Priority::Normal;
-            let waits = match is_new {
-                true => self.detach_closed(local, requests, Caller::Session(session)),
-                false => self.held.has_commands_of_session(session),
+            let waits = match close.is_detached {
+                false => self.detach(local, requests, Caller::Session(session)),
+                true => self.held.has_commands_of_session(session),
             };
             match waits {
-                true => self.closes.push(Held { priority: Priority::Detached, ..close }),
+                true => self.closes.push(Held { is_detached: true, ..close }),
                 false => self.extra.push(close),
             }
         }
     }
 
-    fn may_detach(&self, local: &Local) -> bool {
-        !self.offers_all()
-            && !self.admission.status.is_overloaded(local.now)
-            && self.queued_work() <= MAX_QUEUED_WORK_US
-    }
+    /// Makes the commands of a client that has left go next, if there is room for all of them. Returns whether it does.
+    pub(crate) fn detach(&mut self, local: &Local, requests: &Requests, caller: Caller) -> bool {
+        if self.held.head_of(caller).is_none() || !self.may_detach(local, caller) {
+            return false;
+        }
 
-    fn queued_work(&self) -> Micros {
-        self.admission.work_of(self.held.ready_counts())
-    }
-
-    fn detach(&mut self, local: &Local, requests: &Requests, caller: Caller, priority: Priority) {
         // As in `admit`, a command in a session needs no pending request.
         let keeps_all = matches!(caller, Caller::Session(_)) && local.config.prepare != PrepareMode::Always;
         let mut tickets: Vec<_> = self.held.ready_of(caller).collect();
         tickets.retain(|ticket| keeps_all || self.held.is_awaited(*ticket, requests, self.term));
         for ticket in tickets {
-            self.held.detach(ticket, priority, local.now.saturating_add(MAX_WAIT_US));
+            self.held.detach(ticket, local.now.saturating_add(MAX_WAIT_US));
         }
+        true
+    }
+
+    fn may_detach(&self, local: &Local, caller: Caller) -> bool {
+        if self.offers_all() || self.admission.status.is_overloaded(local.now) {
+            return false;
+        }
+
+        let is_alone = self.held.heads().all(|(other, _)| other == caller) && self.admission.is_alone_in_log(caller);
+        if !is_alone && !self.admission.has_measured_cost() {
+            return false;
+        }
+
+        let max_work = if is_alone { MAX_WORK_ALONE_US } else { MAX_WORK_SHARED_US };
+        let queued_work = self.admission.work_of(self.held.ready_counts());
+        queued_work.saturating_add(self.admission.unapplied_work()) <= max_work
     }
 }

@@ -32,16 +32,6 @@ impl Waiter {
     }
 }
 
-/// How a held proposal competes for the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Priority {
-    Normal,
-    /// Its client has left, so it gets only the room that no other caller wants.
-    Detached,
-    /// Its client has left, and it does not wait.
-    Exempt,
-}
-
 /// A proposal that is neither logged nor answered.
 #[derive(Debug)]
 pub(super) struct Held {
@@ -51,7 +41,8 @@ pub(super) struct Held {
     pub caller: Caller,
     pub source: Source,
     pub arrival: Arrival,
-    pub priority: Priority,
+    /// Whether its client has left. It then needs no request, and does not wait for its turn.
+    pub is_detached: bool,
     /// When it stops waiting, which is shortly before its caller does.
     pub deadline: Option<Micros>,
     /// One for each copy of the command, oldest first.
@@ -80,7 +71,7 @@ impl Held {
     pub fn only_route(&self) -> Option<NodeId> {
         let waiter = self.waiters.last()?;
         let can_move = self.source.is_client() && (self.place.is_some() || waiter.forward.is_none());
-        (!can_move || self.priority != Priority::Normal).then_some(waiter.origin.node)
+        (!can_move || self.is_detached).then_some(waiter.origin.node)
     }
 
     fn add_copy(&mut self, copy: Held) {
@@ -151,27 +142,21 @@ impl HeldCommands {
     }
 
     /// Keeps a ready command without its client, at most until `deadline`.
-    pub fn detach(&mut self, ticket: Ticket, priority: Priority, deadline: Micros) {
+    pub fn detach(&mut self, ticket: Ticket, deadline: Micros) {
         self.take(ticket);
-        if let Some(command) = self.all.get_mut(&ticket).filter(|command| command.priority != Priority::Exempt) {
-            command.priority = priority;
+        if let Some(command) = self.all.get_mut(&ticket) {
+            command.is_detached = true;
             command.deadline = Some(command.deadline.map_or(deadline, |own| own.min(deadline)));
         }
         self.put_back(ticket, false);
     }
 
-    /// Whether the client of this command has left. One that has sent another since has merely cancelled it.
-    pub fn is_detached(&self, ticket: Ticket) -> bool {
-        let has_left = |command: &Held| command.priority != Priority::Normal;
-        self.get(ticket).is_some_and(|command| has_left(command) && self.newest_of(command.caller).is_none_or(has_left))
-    }
-
     /// Whether this command is detached, or a request still waits for it. Otherwise the command is removed.
     pub fn is_awaited(&mut self, ticket: Ticket, requests: &Requests, term: u64) -> bool {
-        if self.is_detached(ticket) {
+        let Some(command) = self.all.get_mut(&ticket) else { return false };
+        if command.is_detached {
             return true;
         }
-        let Some(command) = self.all.get_mut(&ticket) else { return false };
         command.waiters.retain(|it| it.forward.is_some() || requests.is_forwarded(it.origin.sequence, term));
         let is_awaited = !command.waiters.is_empty();
         if !is_awaited {

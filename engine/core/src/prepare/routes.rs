@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::held::{Held, Priority, Waiter};
+use super::held::{Held, Waiter};
 use super::turns::is_exempt;
 use super::unlogged::Answer;
 use super::{has_larger_queue, has_prepare_format, PrepareStep};
@@ -136,8 +136,8 @@ impl PrepareStep {
         let ProposalPayload { kind, data, place } = payload;
         let deadline = timeout.map(|left| local.now.saturating_add(left.saturating_sub(answer_margin(left))));
         let arrival = self.admission.arrival(local.now, timeout);
-        let priority = Priority::Normal;
-        let held = Held { kind, data, place, caller, source, arrival, priority, deadline, waiters: vec![waiter] };
+        let held =
+            Held { kind, data, place, caller, source, arrival, is_detached: false, deadline, waiters: vec![waiter] };
         if kind == EntryKind::CloseSession {
             return self.closes.push(held);
         }

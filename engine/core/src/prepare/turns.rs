@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::held::{Held, HeldCommands, Priority, Ticket};
+use super::held::{Held, HeldCommands, Ticket};
 use super::round::Judged;
 use super::{has_larger_queue, has_prepare_format, PrepareStep};
 use crate::admission::{AdmissionControl, Allowance, Arrival, Caller, Candidate, Decision, Turn};
@@ -18,7 +18,7 @@ use crate::types::prepare::PrepareMode;
 
 /// Whether a command does not wait, because its client or the member that it depends on is closing.
 pub(super) fn is_exempt(control: &AdmissionControl, command: &Held) -> bool {
-    command.priority == Priority::Exempt || command.only_route().is_some_and(|member| control.is_exempt(member))
+    command.is_detached || command.only_route().is_some_and(|member| control.is_exempt(member))
 }
 
 /// Whether a command's fate does not depend on the room in the log.
@@ -48,13 +48,7 @@ impl Selection<'_> {
     /// Serves the callers with the least recent work first. `is_wanted` removes a command if it returns false.
     fn run(&mut self, held: &mut HeldCommands, is_wanted: impl Fn(&mut HeldCommands, Ticket) -> bool) {
         let with_turn = |(caller, ticket)| {
-            let turn = if is_decided(self.control, held, ticket) {
-                Turn::Decided
-            } else if held.is_detached(ticket) {
-                Turn::Detached
-            } else {
-                self.allowance.turn(caller)
-            };
+            let turn = if is_decided(self.control, held, ticket) { Turn::Decided } else { self.allowance.turn(caller) };
             Reverse((turn, ticket, caller))
         };
         let mut turns: BinaryHeap<_> = held.heads().map(with_turn).collect();
@@ -70,7 +64,6 @@ impl Selection<'_> {
             let Some(next) = held.head_of(caller) else { continue };
             let turn = match turn {
                 Turn::Decided if is_decided(self.control, held, next) => Turn::Decided,
-                _ if held.is_detached(next) => Turn::Detached,
                 // A heavy caller keeps its turn for this pass. Batches with few callers show what each one's commands cost.
                 Turn::Heavy(_) => Turn::Heavy(0),
                 _ => self.allowance.turn(caller),
