@@ -53,6 +53,9 @@ class Snapshotter:
             if isinstance(error, Exception) or is_of_the_store(error):
                 return
             raise
+        if rejected_index := self.delay.pending_index:
+            text = "the snapshot at index %d waits for the members to compare the rejection of entry %d"
+            self._log.info(text, request.at, rejected_index)
         writing = asyncio.get_running_loop().create_task(self._write(request, chunks, self.delay.deadline))
         self._writing.add(writing)
         writing.add_done_callback(self._writing.discard)

@@ -104,8 +104,8 @@ class ReplayedChanges:
         return (
             f"a default or a constant of {listed_commands(names)} has changed without an edit, probably through the "
             "environment, and the log was replayed with the new value, unchecked. The state may differ from what was "
-            f"acknowledged. To undo this, {undo}. If no command uses that value, or to keep this state, run "
-            "`raftify_cli snapshot create` on this node, and restart it"
+            f"acknowledged. To undo this, {undo}. If you have just restored the value, if no command uses it, or to "
+            "keep this state, run `raftify_cli snapshot create` on this node, and restart it"
         )
 
     def text(self, action: Action) -> str:

@@ -621,9 +621,12 @@ async def test_a_restart_heals_a_majority_that_had_closed_its_connections(tmp_pa
             saved[raft.node_id] = await raft.read(lambda one: one.index)
             raft.store.is_closed = True
 
-        written = int(await leader.propose(b"x"))
+        with suppress(StateDiverged):  # the node may stop before it answers
+            await leader.propose(b"x")
         with pytest.raises(StateDiverged):
             await leader.wait()
+        written = leader.store.index
+        assert written > max(saved.values())
         for raft in followers:
             with pytest.raises(RaftTimeout):
                 await raft.snapshot(timeout=0.2)
