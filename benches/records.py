@@ -16,7 +16,8 @@ OURS = ["python-order-dict", "python-order-table"]
 #: PySyncObj has no linearizable reads.
 WITHOUT_QUERIES = ["pysyncobj-order"]
 DRIVERS = ["hraft-order", *OURS, *WITHOUT_QUERIES, WITH_BYTES]
-FILL_INFLIGHT = 256
+#: With 256, PySyncObj can lose its leader on a busy machine, and then discards proposals.
+FILL_INFLIGHT = 16
 
 
 def row_of(side: Side, word: str, inflight: int) -> Row:
