@@ -92,6 +92,37 @@ fn s41_new_code_applies_no_old_command_whichever_majority_returns_first() {
 }
 
 #[test]
+fn s41_all_nodes_stop_cleanly_while_a_restarted_voter_is_still_connecting() {
+    for seed in 0..48 {
+        let nodes = 2 + seed % 4;
+        let mut profile = Profile { planned: true, client_every: 5 * MILLI, ..profile(nodes) };
+        // The election timeout must outlast the blocked link and the redial.
+        profile.config.election_tick = 50;
+        let mut world = cluster(seed, profile);
+        world.after(0, Event::Client);
+        // The leader has no majority without node 2.
+        let majority = nodes / 2 + 1;
+        (majority + 1..=nodes).for_each(|node| stop(&mut world, node));
+        stop(&mut world, 2);
+
+        let blocked_peer = [1, 3][seed as usize / 4 % 2];
+        let blocked_until = world.now + world.draws.faults.range(0, 150 * MILLI);
+        world.network.rejected.insert((2, blocked_peer), blocked_until);
+        world.start(2);
+
+        // The stop begins just after the stream in one of the two directions has opened.
+        let (from, to) = [(1, 2), (2, 1)][seed as usize / 8 % 2];
+        let deadline = world.now + SOON;
+        while !core(&world, from).status().peers[&to].connected {
+            assert!(world.now < deadline);
+            world.run_for(MILLI / 5);
+        }
+        (1..=majority).for_each(|node| world.perform(Act::Stop { node, after: 0, down: NEVER }));
+        assert!(world.run_until_so(SOON, |w| count(w, "changes of code") == 1));
+    }
+}
+
+#[test]
 fn s41_a_command_is_not_logged_after_the_majority_has_stopped() {
     let mut world = cluster(1, profile(3));
     stop(&mut world, 2);

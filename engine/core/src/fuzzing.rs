@@ -315,6 +315,7 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         digest_version: input.int_in_range(0..=2)?,
         repairs: input.arbitrary()?,
         awaits_admission: true,
+        sends_reports: true,
         release: String::new(),
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         enforce_state_quota: false,

@@ -89,8 +89,10 @@ pub(crate) fn majority_stays(local: &Local, consensus: &Consensus, peers: &PeerT
 
 /// Whether graceful stops have taken this leader's majority, or are about to.
 pub(crate) fn is_cluster_stopping(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool {
-    local.cluster.voters.iter().any(|id| peers.is_stopping(*id))
-        && !majority_stays(local, consensus, peers, true)
+    // A voter that has not reached the leader yet would stop without waiting to be released.
+    let is_known_to_stay = |id| peers.is_connected(id) && !peers.is_stopping(id) && !peers.awaits_report(id);
+    local.cluster.voters.iter().any(|id| peers.is_stopping(*id) || peers.is_restarting(*id))
+        && !consensus.is_majority(|id| id == local.id || is_known_to_stay(id))
         && !known_bugs::on(Bug::LogsWhileClusterStops)
 }
 
@@ -98,7 +100,8 @@ pub(crate) fn is_cluster_stopping(local: &Local, consensus: &Consensus, peers: &
 pub(crate) fn releases_members(local: &Local, consensus: &Consensus, peers: &PeerTable, self_stays: bool) -> bool {
     if majority_stays(local, consensus, peers, self_stays) {
         // Commands would pause while a voter of the remaining majority is still receiving the log.
-        let is_ready = |id| if id == local.id { self_stays } else { peers.has_caught_up(local, consensus, id) };
+        let is_peer_ready = |id| peers.has_caught_up(local, consensus, id) && !peers.awaits_report(id);
+        let is_ready = |id| if id == local.id { self_stays } else { is_peer_ready(id) };
         consensus.is_majority(is_ready) && !consensus.has_pending_conf()
     } else {
         !has_uncommitted_commands(local, consensus) || !is_majority_connected(local, consensus, peers)
@@ -226,7 +229,11 @@ impl GracefulStop {
         let heard_at = if consensus.is_leader() { local.now } else { leader.map_or(0, |leader| leader.at) };
         self.had_leader_at = self.had_leader_at.max(heard_at);
 
-        let is_connected = leader.is_some() || is_majority_connected(local, consensus, peers);
+        // A leader counts on a restarted voter as soon as they are connected, which can precede its first heartbeat.
+        let may_have_reached_leader =
+            !local.has_had_leader && local.cluster.voters.iter().any(|id| peers.is_connected(*id));
+        let is_connected =
+            leader.is_some() || may_have_reached_leader || is_majority_connected(local, consensus, peers);
         let has_time = local.is_within_work_timeout(self.had_leader_at) && local.now < self.cluster_deadline;
         is_connected && has_time && local.removed.is_none()
     }

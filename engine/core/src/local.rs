@@ -26,6 +26,8 @@ pub(crate) struct Local {
     pub given: BTreeMap<NodeId, String>,
     /// The time at which this node was started.
     pub began: Micros,
+    /// Whether this node has known a leader since then.
+    pub has_had_leader: bool,
     pub now: Micros,
     pub wall_us: u64,
     /// The index up to which the core has acted on the log: raft's applied cursor. The state

@@ -45,6 +45,7 @@ impl Core {
             digest_version: self.local.config.digest_version,
             repairs: self.local.config.repairs,
             awaits_admission: true,
+            sends_reports: true,
             release: RELEASE.to_owned(),
         }
     }

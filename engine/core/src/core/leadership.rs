@@ -68,6 +68,7 @@ impl Core {
         if leader != self.last_leader {
             let lost = self.last_leader;
             self.last_leader = leader;
+            self.local.has_had_leader |= self.consensus.leader_id() != 0;
             self.requests.leader_changed(&self.local, &self.consensus, lost);
             self.transfers.settle(&self.local, &mut self.consensus, &self.peers, &mut self.requests);
             self.transfers.ranking.leader_changed(&self.consensus, &self.peers);

@@ -200,6 +200,7 @@ impl Core {
             initial,
             given,
             began: now,
+            has_had_leader: false,
             now,
             wall_us: 0,
             core_applied: log.cluster.index,

@@ -44,6 +44,11 @@ impl PeerTable {
         self.reports.received.get(&id).filter(|report| report.start == start)
     }
 
+    /// Whether a member's first report since its start, or this node's, has yet to arrive.
+    pub(crate) fn awaits_report(&self, id: NodeId) -> bool {
+        self.info(id).is_some_and(|info| info.sends_reports) && self.report(id).is_none()
+    }
+
     pub(crate) fn release(&self, id: NodeId) -> Option<&ReleaseReport> {
         self.report(id)?.release.as_deref()
     }
@@ -121,6 +126,11 @@ impl PeerTable {
         let reached_start = self.info(id).and_then(|info| info.listener);
         let has_stopped = self.reports.stopped_starts.get(&id).is_some_and(|start| Some(*start) == reached_start);
         has_stopped || self.report(id).is_some_and(|report| report.is_stopping)
+    }
+
+    /// Whether a member has started again after a graceful stop, and has not reported since.
+    pub(crate) fn is_restarting(&self, id: NodeId) -> bool {
+        self.reports.received.get(&id).is_some_and(|report| report.is_stopping) && self.awaits_report(id)
     }
 
     /// Whether a member is connected to this leader, has responded recently, and is not stopping.

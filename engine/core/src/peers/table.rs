@@ -85,6 +85,8 @@ pub(crate) struct PeerInfo {
     pub repairs: bool,
     /// Whether the peer's forwards may wait for admission in any library format (S39, admission).
     pub awaits_admission: bool,
+    /// Whether the peer has announced that it sends reports (S41, graceful stop).
+    pub sends_reports: bool,
     /// The version of the peer's library; empty if not announced.
     pub release: String,
     /// The language runtime of the peer's state machine; empty if not announced.
@@ -282,6 +284,7 @@ impl PeerTable {
             digest_version: hello.digest_version,
             repairs: hello.repairs,
             awaits_admission: hello.awaits_admission,
+            sends_reports: hello.sends_reports,
             release: language_name(&hello.release),
             language: language_name(&hello.language),
             quota: AnnouncedQuota { bytes: hello.state_quota, enforced: hello.enforce_state_quota },

@@ -111,6 +111,9 @@ pub struct Hello {
     /// Whether the sender's forwards carry deadlines and may be held, in any library format (S39, admission).
     #[prost(bool, tag = "50")]
     pub awaits_admission: bool,
+    /// Whether a `MemberReport` follows the handshake (S41, graceful stop). 0.6.0 sends one without saying so.
+    #[prost(bool, tag = "51")]
+    pub sends_reports: bool,
 }
 
 /// The kinds of streams between two nodes. Each has its own connection, to avoid head-of-line blocking (S18,
