@@ -192,7 +192,10 @@ impl GracefulStop {
         // A sealed log would never learn their outcomes.
         let awaits_outcomes =
             has_open_commands && !consensus.is_leader() && local.is_within_work_timeout(self.began_at);
-        if !self.is_sealed() && may_wait && (awaits_outcomes || !is_released(local, consensus, peers)) {
+        // Heartbeats can precede the leader's first report. The wait is limited, because a joining node drops reports.
+        let awaits_report = peers.awaits_report(consensus.leader_id()) && local.is_within_work_timeout(self.began_at);
+        let is_needed = || awaits_outcomes || awaits_report || !is_released(local, consensus, peers);
+        if !self.is_sealed() && may_wait && is_needed() {
             return None;
         }
         let sealed_at = *self.sealed_at.get_or_insert(local.now);
@@ -248,4 +251,23 @@ fn is_released(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool 
     // A leader without reports runs an older release, and never releases a member.
     let leader = consensus.leader_id();
     leader != 0 && peers.report(leader).is_none_or(|report| report.released_start == local.start)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::test_cores::{follower, leader_hello, welcome};
+    use crate::types::wire::Hello;
+
+    #[test]
+    fn s41_a_follower_waits_for_the_first_report_unless_its_leader_sends_none() {
+        for sends_reports in [false, true] {
+            let mut core = follower();
+            welcome(&mut core, Hello { sends_reports, ..leader_hello(20) });
+            core.connected(2, true);
+
+            core.prepare_stop(1, None);
+            core.poll();
+            assert_eq!(core.stop.as_ref().unwrap().is_sealed(), !sends_reports);
+        }
+    }
 }

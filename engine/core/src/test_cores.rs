@@ -228,7 +228,11 @@ pub fn follower() -> Core {
 
 /// Lets the leader's process with this start number accept our stream.
 pub fn let_in(core: &mut Core, start: u64) {
-    let hello = Hello {
+    welcome(core, leader_hello(start));
+}
+
+pub fn leader_hello(start: u64) -> Hello {
+    Hello {
         version: PROTOCOL_VERSION,
         node_id: 2,
         to: 1,
@@ -236,7 +240,11 @@ pub fn let_in(core: &mut Core, start: u64) {
         digest: 1,
         start,
         ..Hello::default()
-    };
+    }
+}
+
+/// Lets the leader accept our stream with this greeting.
+pub fn welcome(core: &mut Core, hello: Hello) {
     assert!(core
         .receive_welcome(2, &Welcome { verdict: Verdict::Accepted as i32, hello: Some(hello), ..Welcome::default() }));
 }
