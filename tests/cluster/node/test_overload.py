@@ -209,6 +209,23 @@ async def test_the_writes_of_a_closed_client_precede_the_next_clients(tmp_path: 
     pytest.fail(f"writes were lost or overtaken in every round: {numbers}")
 
 
+async def test_the_long_backlog_of_a_closed_client_takes_no_more_turns(tmp_path: Path) -> None:
+    # Each tick also drops the calls that nobody waits for.
+    async with one_node(tmp_path, Numbers(), tick_interval=5) as raft:
+        async with RaftServiceClient.connect(raft.addr, session=False) as client:
+            await client.propose(b"0", timeout=TIMEOUT)
+            writes = [asyncio.ensure_future(client.propose(b"1", timeout=TIMEOUT)) for _ in range(900)]
+            await writes[0]
+        await asyncio.gather(*writes, return_exceptions=True)
+
+        async with RaftServiceClient.connect(raft.addr) as successor:
+            for number in (b"2", b"3", b"4"):
+                await successor.propose(number, timeout=TIMEOUT)
+
+        # The first one can reach the node before the end of the other connection does.
+        assert await raft.read(lambda store: store.numbers[-2:], timeout=TIMEOUT) == [3, 4]
+
+
 async def test_the_excess_of_sql_writes_is_rejected_and_never_applied(tmp_path: Path) -> None:
     def add_work(connection: Any) -> None:
         connection.create_function("work", 0, lambda: time.sleep(4 * COST_S))

@@ -48,10 +48,12 @@ impl Core {
         }
     }
 
-    /// Notes that the client with this account will send no more calls (S39, admission).
-    pub fn client_closed(&mut self, client: &Account) {
+    /// Notes that the client with this account will send no more calls (S39, admission). Returns whether it leaves
+    /// commands that must not wait for their turns, so that [`Core::forget_calls`] is due now.
+    pub fn client_closed(&mut self, client: &Account) -> bool {
         let caller = Source::of_client(client, NO_GROUP).caller(self.local.id, None);
-        self.prepare.detach(&self.local, &self.requests, caller);
+        let is_detached = self.prepare.detach(&self.local, &self.requests, caller);
+        !is_detached && self.prepare.has_commands_of(caller)
     }
 
     /// Completes requests that their callers have cancelled. A request that has reached a leader proceeds;

@@ -58,7 +58,7 @@ impl PrepareStep {
 
     /// Makes the commands of a client that has left go next, if there is room for all of them. Returns whether it does.
     pub(crate) fn detach(&mut self, local: &Local, requests: &Requests, caller: Caller) -> bool {
-        if self.held.head_of(caller).is_none() || !self.may_detach(local, caller) {
+        if !self.has_commands_of(caller) || !self.may_detach(local, caller) {
             return false;
         }
 
@@ -70,6 +70,10 @@ impl PrepareStep {
             self.held.detach(ticket, local.now.saturating_add(MAX_WAIT_US));
         }
         true
+    }
+
+    pub(crate) fn has_commands_of(&self, caller: Caller) -> bool {
+        self.held.head_of(caller).is_some()
     }
 
     fn may_detach(&self, local: &Local, caller: Caller) -> bool {

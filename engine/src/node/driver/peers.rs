@@ -161,7 +161,12 @@ impl Driver {
                 }
             }
             Incoming::OverloadTimeouts(count) => self.core.note_overload_timeouts(count.into()),
-            Incoming::ClientClosed(client) => self.core.client_closed(&client),
+            Incoming::ClientClosed(client) => {
+                let leaves_commands = self.core.client_closed(&client);
+                if leaves_commands {
+                    self.forget_abandoned();
+                }
+            }
             Incoming::Call { client, request, timeout, answer } => {
                 if request.is_reserved(&self.options.config.reserved_prefix) {
                     let text = "this command is reserved for cluster members, and clients cannot propose it; use the public commands of the state machine";
