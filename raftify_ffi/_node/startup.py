@@ -122,7 +122,9 @@ class Startup:
             self._shutdown.begin_close(0)
         await self._host.serving
         if self._shutdown.is_requested:
-            raise node.closed_during_startup()
+            # The node also closes itself when its store fails, and then has a reason to report.
+            failure = await node.ended.wait() if applier.fault is not None else None
+            raise failure or node.closed_during_startup()
 
     async def _open(self) -> NativeNode:
         """Opens the store, and then the node in the engine. From then on, the node holds its directory."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import re
 import shutil
-from collections.abc import Callable
-from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, AsyncExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -17,6 +17,7 @@ from raftify_ffi import (
     ApplyError,
     Config,
     InvalidConfig,
+    MachineFailed,
     Message,
     MessageType,
     Raft,
@@ -29,6 +30,8 @@ from raftify_ffi import (
 from raftify_ffi._bridge.recording import recorded
 from raftify_ffi._model.call_format import split_expected
 from raftify_ffi._node.changed_code import CodeWatch
+from raftify_ffi._node.shutdown import Shutdown
+from raftify_ffi._node.store_host import StoreHost
 from raftify_ffi._replicated.machine import next_state
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
@@ -340,7 +343,23 @@ async def test_a_recovered_node_knows_which_release_applied_its_log(
     assert await sell(node, old, changed_code="refuse") == 20
 
 
-async def test_the_nodes_of_a_restored_backup_compare_their_releases(load: Load, node: Node, tmp_path: Path) -> None:
+@contextmanager
+def startup_ends_while_closing() -> Iterator[None]:
+    """Delays the engine's report that it is listening until the node begins to close, as a busy event loop can."""
+    on_listening, begin_close = StoreHost.on_listening, Shutdown.begin_close
+
+    def close_and_report(shutdown: Shutdown, limit: float | None) -> None:
+        begin_close(shutdown, limit)
+        on_listening(shutdown._host)
+
+    with mock.patch.object(StoreHost, "on_listening"), mock.patch.object(Shutdown, "begin_close", close_and_report):
+        yield
+
+
+@pytest.mark.parametrize("timing", [nullcontext, startup_ends_while_closing])
+async def test_the_nodes_of_a_restored_backup_compare_their_releases(
+    load: Load, node: Node, tmp_path: Path, timing: Callable[[], AbstractContextManager[None]]
+) -> None:
     old = load(PROGRAM)
     async with node(old) as raft:
         await raft.call(old.Till.sell, 10)
@@ -355,7 +374,7 @@ async def test_the_nodes_of_a_restored_backup_compare_their_releases(load: Load,
     async with restored(1, old.Till()) as first, restored(2, old.Till()):
         assert (await first.call(old.Till.sell, 10)).total == 20
         till = load(PROGRAM, FEE).Till()
-        with pytest.raises(RaftError, match="differs from the one on node"):
+        with timing(), pytest.raises(MachineFailed, match="differs from the one on node"):
             async with restored(3, till) as third:
                 await third.wait()
         assert till.total in (10, 20)
