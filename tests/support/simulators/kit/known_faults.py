@@ -59,8 +59,8 @@ class KnownFault(NamedTuple):
 
 
 KNOWN_FAULTS = {
-    "timekeeper_swallows_cancellation": KnownFault(
-        Queues, "not within|a deposed leader", [(cancel_scope.finishes, "finally:", _SWALLOW)]
+    "wait_swallows_cancellation": KnownFault(
+        Queues, "swallowed a cancellation|not within|a deposed leader", [(cancel_scope.finishes, "finally:", _SWALLOW)]
     ),
     "cancelled_write_overtakes": KnownFault(
         Dicts, "applied after a later write", [(AbandonedBatches.add, "not batch.done()", "False")]
