@@ -28,7 +28,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from .._errors import Closed, Refused
+from .._errors import Closed, RaftError, Refused
 from .._ffi.logs import NodeLog
 from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
@@ -141,11 +141,19 @@ class _Thread:
 class QueryThreads:
     """The query thread pool of one node. Used on its home loop only."""
 
-    def __init__(self, patience: float, postpone: Callable[[Callable[[object], None]], bool], log: NodeLog) -> None:
+    def __init__(
+        self,
+        patience: float,
+        postpone: Callable[[Callable[[object], None]], bool],
+        explain: Callable[[RaftError], RaftError],
+        log: NodeLog,
+    ) -> None:
         #: How long commands wait for a query, in seconds.
         self._patience = patience
         #: `Scheduler.postpone_queries` of the store.
         self._postpone = postpone
+        #: Adds the reason to a `Closed` error if the node has failed.
+        self._explain = explain
         self._log = log
         self._loop = asyncio.get_running_loop()
         #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
@@ -489,8 +497,8 @@ class QueryThreads:
 
     # ---- shutdown ----------------------------------------------------------------------------------------------------
 
-    def _closed(self) -> Closed:
-        return Closed(f"node {self._log.node_id} was closed", committed=False)
+    def _closed(self) -> RaftError:
+        return self._explain(Closed(f"node {self._log.node_id} was closed", committed=False))
 
     def stop(self) -> None:
         """Stops the threads and stops waiting for queries. A busy thread exits when its query finishes."""

@@ -164,7 +164,8 @@ class StoreHost:
 
         if self.store.queries_on_thread:
             scheduler = applier.scheduler
-            scheduler.read_on(QueryThreads(hung_program_of(self._config), scheduler.postpone_queries, node.log))
+            patience = hung_program_of(self._config)
+            scheduler.read_on(QueryThreads(patience, scheduler.postpone_queries, node.explain, node.log))
         if self.machine is not None:
             self.machine.repair_index = native.repair_index
             self.machine.activation.activated_hash = partial(_activated_hash, native)

@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import threading
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError
+from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError, Replicated, query
 from raftify_ffi._apply.applier import Applier
 from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._bridge.completions import Waiters
@@ -61,6 +62,30 @@ async def test_a_node_whose_command_was_lost_stops_also_where_a_snapshot_comes_n
         with pytest.raises(MachineFailed, match="but received request"):
             await raft.wait(timeout=TIMEOUT)
         assert all(isinstance(error, RaftError) for error in await asyncio.gather(*ended, return_exceptions=True))
+
+
+async def test_queries_in_flight_report_why_the_store_failed(tmp_path: Path) -> None:
+    started, finish = threading.Event(), threading.Event()
+
+    class Reports(Replicated):
+        total: int = 0
+
+        @query
+        def slow(self, number: int) -> int:
+            started.set()
+            finish.wait(TIMEOUT)
+            return number
+
+    async with one_node(tmp_path, Reports()) as raft:
+        calls = asyncio.gather(*(raft.call(Reports.slow, number) for number in range(30)), return_exceptions=True)
+        await until(started.is_set)
+        raft._lifecycle.host._store_failed(OSError("the disk is gone"))
+        errors = await calls
+        finish.set()
+
+    for error in errors:
+        assert isinstance(error, Closed)
+        assert "the disk is gone" in str(error)
 
 
 async def test_an_exception_that_is_kept_does_not_keep_its_batch() -> None:

@@ -212,7 +212,7 @@ def test_a_rejection_does_not_refer_to_its_batch(machine: Machine) -> None:
 
 
 async def test_queries_wait_without_a_thread_while_a_large_result_is_encoded() -> None:
-    threads, finish, used = QueryThreads(60, lambda _: False, NodeLog(1)), threading.Event(), []
+    threads, finish, used = QueryThreads(60, lambda _: False, lambda error: error, NodeLog(1)), threading.Event(), []
 
     def work(_: bytes, ended: Any) -> bytes:
         ended()
