@@ -210,7 +210,7 @@ async def test_the_writes_of_a_closed_client_precede_the_next_clients(tmp_path: 
 
 
 async def test_the_long_backlog_of_a_closed_client_takes_no_more_turns(tmp_path: Path) -> None:
-    # Each tick also drops the calls that nobody waits for.
+    # Each tick also drops abandoned calls.
     async with one_node(tmp_path, Numbers(), tick_interval=5) as raft:
         async with RaftServiceClient.connect(raft.addr, session=False) as client:
             await client.propose(b"0", timeout=TIMEOUT)
