@@ -70,7 +70,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if not config.pluginmanager.has_plugin("raftify"):  # the entry point of an installed package names it
         config.pluginmanager.register(importlib.import_module("_raftify_pytest"), "raftify")
     config.pluginmanager.import_plugin("support.harness.plugin")
-    for plugin in ("skips", "deadlines", "full_disks", "leader_failures", "seeds", "tiers"):
+    for plugin in ("skips", "deadlines", "full_disks", "leader_failures", "recorded_releases", "seeds", "tiers"):
         config.pluginmanager.import_plugin(f"support.plugins.{plugin}")
     # This is the real stderr, even if pytest captures it later.
     config.stash[_stderr] = os.dup(2)

@@ -47,23 +47,14 @@ OPTIONS = [
     "--ignore=tests/system/examples/test_benches.py",
 ]
 
-#: Private imports of the release's test helpers, and their current form. Pages and examples stay as they are.
-MOVED_IMPORTS = {
-    "_replicated.machine import Machine": "_replicated.machine.machine import Machine",
-}
-#: Lines of the release's tests that assume more than its manual promises, and their replacements.
+#: Lines of the release's tests that assume more than its manual promises, and their replacements. Pages and examples
+#: stay as they are.
 CORRECTIONS = {
-    # The output of `rehearse` may gain lines.
-    '(done.returncode, done.stdout) == (1, f"unmarked: {error}")': (
-        'done.returncode == 1 and f"unmarked: {error}" in done.stdout'
-    ),
     # A later release may know more library formats.
-    "format 7; this release supports up to 6": (
+    "format 8; this release supports up to 7": (
         f"format {NEWEST_FORMAT + 1}; this release supports up to {NEWEST_FORMAT}"
     ),
-    '["raftify", 7, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
-    # A change that is forwarded to a silent leader has an unknown outcome, so wait for the election.
-    "failure.fail_process(self[node_id].process)": "failure.fail_process(self[node_id].process); self.leader()",
+    '["raftify", 8, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
 }
 
 
@@ -79,8 +70,6 @@ def extract(commit: str, tree: Path) -> None:
 def update_tests(tree: Path) -> None:
     for file in (tree / "tests").rglob("*.py"):
         source = file.read_text(encoding="utf-8")
-        for old, new in MOVED_IMPORTS.items():
-            source = source.replace(f"from raftify_ffi.{old}", f"from raftify_ffi.{new}")
         for old, new in CORRECTIONS.items():
             source = source.replace(old, new)
         file.write_text(source, encoding="utf-8")

@@ -9,41 +9,15 @@ The data includes the releases of its class, as `release_a.py` to `release_g.py`
 - f migrates from d to version 4, and g no longer has that migration.
 """
 
-import importlib
-import sys
-from contextlib import asynccontextmanager
-
 import pytest
 
-from raftify_ffi import Raft, RaftError, RaftServiceClient, Refused, WrongDirectory
-from support.compat.released import load, recorded, restore, unpacked
-from support.harness import QUICK_ELECTIONS, nodes_at, quick_config
+from raftify_ffi import Raft, RaftError, Refused, WrongDirectory
+from support.compat.released import deployed, load, recorded, restore, unpacked
+from support.harness import nodes_at, quick_config
 from support.polling import TIMEOUT, until
 
 COMMIT = "52cb4bf"
 on_recorded_ports = pytest.mark.xdist_group("recorded members")
-
-
-@pytest.fixture
-def import_releases(monkeypatch):
-    """Returns a function that imports releases from a directory. Each directory uses the same module names."""
-
-    def import_from(directory, letters):
-        monkeypatch.syspath_prepend(directory)
-        return [importlib.import_module(f"release_{letter}") for letter in letters]
-
-    yield import_from
-    for letter in "abcdefg":
-        sys.modules.pop(f"release_{letter}", None)
-
-
-@asynccontextmanager
-async def deployed(release, log_dir, peers, **settings):
-    """Runs a single node, and yields its client."""
-    node = nodes_at(log_dir, peers, lambda _: release.App(), raft_config=QUICK_ELECTIONS, **settings)
-    async with node as (raft,), RaftServiceClient.connect(raft.addr) as client:
-        yield client
-        assert raft.status.error is None
 
 
 async def book(caller, release, payment="cash"):

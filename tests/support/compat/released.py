@@ -10,16 +10,17 @@ import asyncio
 import dataclasses
 import enum
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
-from raftify_ffi import Replicated
+from raftify_ffi import RaftServiceClient, Replicated
 from support.compat import directories
 from support.compat.recorded_library import stored_fields
-from support.harness import ProcessCluster, free_addrs, nodes_at, peer_list, serve
+from support.harness import QUICK_ELECTIONS, ProcessCluster, free_addrs, nodes_at, peer_list, serve
 from support.locations import DATA
 from support.running.cli_runner import raftify_cli
 
@@ -67,6 +68,17 @@ def restore(backup: Path, log_dir: Path, node_ids: Sequence[int] = (7,)) -> dict
     done = raftify_cli(backup.parent, "snapshot", "restore", str(backup), *options)
     assert done.returncode == 0, done.stderr
     return peers
+
+
+@asynccontextmanager
+async def deployed(
+    release: ModuleType, log_dir: Path, peers: dict[int, str], **settings: Any
+) -> AsyncIterator[RaftServiceClient]:
+    """Runs a single node of a release's `App`, and yields its client."""
+    node = nodes_at(log_dir, peers, lambda _: release.App(), raft_config=QUICK_ELECTIONS, **settings)
+    async with node as (raft,), RaftServiceClient.connect(raft.addr) as client:
+        yield client
+        assert raft.status.error is None
 
 
 def serving(log_dir: Path, peers: dict[int, str], options: Sequence[str] = ()) -> ProcessCluster:
