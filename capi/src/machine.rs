@@ -10,7 +10,7 @@ use raftify_engine::{Error, ErrorCode, Result};
 
 use crate::error::raftify_status;
 use crate::panic::{catch, CallbackScope};
-use crate::pointer::{finish, invalid, null, place, slice, slice_mut};
+use crate::pointer::{address_of, finish, invalid, null, place, slice, slice_mut};
 use crate::record::Entry;
 use crate::wake::{DestroyFn, UserData};
 
@@ -208,8 +208,9 @@ impl StateMachine for CMachine {
         let _scope = CallbackScope::enter();
         // SAFETY: the caller's function. Every pointer lives until the function returns, and it may
         // not use them longer (header).
-        let returned =
-            unsafe { apply(self.user_data.pointer, entries.as_ptr(), entries.len(), data.as_ptr(), &raw mut handle) };
+        let returned = unsafe {
+            apply(self.user_data.pointer, address_of(&entries), entries.len(), address_of(&data), &raw mut handle)
+        };
         verdict("apply", returned)
     }
 
@@ -245,7 +246,7 @@ impl StateMachine for CMachine {
         let Some(frees_space) = self.functions.frees_space else { return false };
         let _scope = CallbackScope::enter();
         // SAFETY: the caller's function. The command lives until it returns, and it may not use it longer (header).
-        unsafe { frees_space(self.user_data.pointer, command.as_ptr(), command.len()) != 0 }
+        unsafe { frees_space(self.user_data.pointer, address_of(command), command.len()) != 0 }
     }
 
     fn query(&mut self, data: &[u8], answer: &mut Results) -> Result<(), String> {
@@ -254,7 +255,7 @@ impl StateMachine for CMachine {
         let _scope = CallbackScope::enter();
         // SAFETY: the caller's function. Every pointer lives until the function returns, and it may
         // not use them longer (header).
-        verdict("query", unsafe { query(self.user_data.pointer, data.as_ptr(), data.len(), &raw mut handle) })
+        verdict("query", unsafe { query(self.user_data.pointer, address_of(data), data.len(), &raw mut handle) })
     }
 
     fn digest(&mut self, cursor: &[u8]) -> Result<SliceDigest, String> {
@@ -263,7 +264,9 @@ impl StateMachine for CMachine {
         let _scope = CallbackScope::enter();
         // SAFETY: the caller's function. Every pointer lives until the function returns, and it may
         // not use them longer (header).
-        verdict("digest", unsafe { digest(self.user_data.pointer, cursor.as_ptr(), cursor.len(), &raw mut writer) })?;
+        verdict("digest", unsafe {
+            digest(self.user_data.pointer, address_of(cursor), cursor.len(), &raw mut writer)
+        })?;
         writer.digest.ok_or_else(|| "digest returned without a successful raftify_digest_write".into())
     }
 }

@@ -1,5 +1,5 @@
 //! Argument validation: converts a pointer and a length into a reference, or into an error that names the
-//! argument.
+//! argument. `address_of` converts the other way.
 //!
 //! All `unsafe` functions here share one contract, which the preface of the header imposes on callers. A
 //! non-NULL pointer is aligned and points to the stated number of initialised values, and nothing writes to
@@ -126,6 +126,20 @@ pub(crate) unsafe fn slice<'a, T>(pointer: *const T, count: usize, name: &str) -
     }
     // SAFETY: not NULL, and the size does not overflow. The module's contract covers the rest.
     Ok(unsafe { std::slice::from_raw_parts(pointer, count) })
+}
+
+/// Returns the address under which foreign code gets these values.
+///
+/// An empty slice may have a made-up address such as 1. Go aborts the program if it finds one in a pointer, so every
+/// empty slice gets the address of a static instead. NULL would not do: C does not allow it in `memcpy`.
+pub(crate) fn address_of<T>(values: &[T]) -> *const T {
+    static NOTHING: u64 = 0;
+    const { assert!(align_of::<T>() <= align_of::<u64>()) };
+
+    if values.is_empty() {
+        return (&raw const NOTHING).cast();
+    }
+    values.as_ptr()
 }
 
 pub(crate) unsafe fn slice_mut<'a, T>(pointer: *mut T, count: usize, name: &str) -> Result<&'a mut [T]> {

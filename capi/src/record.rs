@@ -12,6 +12,7 @@ use raftify_engine::{Error, Result};
 use serde_json::json;
 
 use crate::json;
+use crate::pointer::address_of;
 
 /// The answer to the request with this `token`. If the status is 0, `data` depends on the request. Otherwise `data`
 /// is the error as JSON (raftify_error_json), which raftify_event_error converts into an object. A COMPLETION with
@@ -205,9 +206,9 @@ impl Payload {
     pub(crate) fn pointer(&self) -> (*const u8, usize) {
         match self {
             Payload::None => (std::ptr::null(), 0),
-            Payload::Bytes(bytes) => (bytes.as_ptr(), bytes.len()),
-            Payload::Shared(bytes) => (bytes.as_ptr(), bytes.len()),
-            Payload::Words(words, len) => (words.as_ptr().cast(), *len),
+            Payload::Bytes(bytes) => (address_of(bytes), bytes.len()),
+            Payload::Shared(bytes) => (address_of(bytes), bytes.len()),
+            Payload::Words(words, len) => (address_of(words).cast(), *len),
         }
     }
 

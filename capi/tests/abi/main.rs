@@ -7,6 +7,7 @@ mod client;
 #[path = "../common/mod.rs"]
 mod common;
 mod digests;
+mod empty_data;
 mod monitoring;
 mod node;
 mod query;

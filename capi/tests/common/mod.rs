@@ -30,7 +30,12 @@ impl Seen {
     }
 }
 
+/// Go aborts a program that has a pointer below this address, other than NULL, on its stack.
+pub const LOWEST_ADDRESS: usize = 4096;
+
 unsafe fn seen(event: &Event) -> Seen {
+    let is_real = event.data.is_null() || event.data.addr() >= LOWEST_ADDRESS;
+    assert!(is_real, "a record of kind {} has the address {:?}", event.kind, event.data);
     let data = match event.len {
         0 => &[],
         len => std::slice::from_raw_parts(event.data, len),
