@@ -107,7 +107,11 @@ class MemberChanges(Call[None]):
         return self.remove(old_id).add(node_id, addr, timeout=timeout)
 
     def update_address(self, node_id: int, addr: str, *, timeout: Timeout = DEFAULT) -> MemberChanges:
-        """Changes the address at which the others reach a member."""
+        """Changes the address at which the others reach a member.
+
+        The cluster rejects it with `MembershipError` if the member runs at another address, and the other reachable
+        voters are no majority.
+        """
         change = Change(ChangeKind.UPDATE_ADDRESS, checked_node_id(node_id), checked_address(addr, "addr"))
         return self._and(change, timeout)
 

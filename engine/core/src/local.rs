@@ -39,6 +39,8 @@ pub(crate) struct Local {
     /// The list starts at the state machine's index, or at the stored configuration's index while older
     /// entries are replayed.
     pub cluster_history: VecDeque<(u64, Arc<ClusterState>)>,
+    /// When this node last applied a change of the members or of their addresses.
+    pub members_changed_at: Micros,
     /// The leader's clock at the newest entry that the core has applied.
     pub time_us: u64,
     /// The reason given to callers once this node is no longer a member.

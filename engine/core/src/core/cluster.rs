@@ -50,6 +50,7 @@ impl Core {
             self.out.disconnect.extend(self.peers.without_directory(&self.local));
         }
         if members_changed {
+            self.local.members_changed_at = self.local.now;
             self.peers.forget_outdated_addrs(&self.local, &before);
             self.peers.introduce_new_members(&self.local, &mut self.out, &before);
         }

@@ -200,6 +200,7 @@ impl Core {
             initial,
             given,
             began: now,
+            members_changed_at: now,
             has_had_leader: false,
             now,
             wall_us: 0,

@@ -67,6 +67,14 @@ impl Change {
         Change { steps: vec![Step { directory: directory.to_vec(), ..Step::new(kind, id, addr) }] }
     }
 
+    /// Returns the address that this change gives a current member, if it differs from the recorded one.
+    pub(crate) fn new_address(&self, id: NodeId, cluster: &ClusterState) -> Option<&str> {
+        let member = cluster.member(id)?;
+        let step = self.steps.iter().find(|step| step.id == id)?;
+        let is_new = !step.addr.is_empty() && step.addr != member.addr;
+        is_new.then_some(&step.addr)
+    }
+
     /// The ids that this change names, each with the state that it is to reach.
     pub fn goals(&self) -> impl Iterator<Item = (NodeId, Goal)> + '_ {
         self.steps.iter().map(|step| {

@@ -3,11 +3,14 @@
 //!
 //! `plan` rejects changes that are invalid for the current member list. The leader checks everything that
 //! depends on the members' progress in `propose`: whether a learner has
-//! caught up, and whether the remaining voters are reachable.
+//! caught up, and whether a `majority` of the voters would be reachable.
 
 pub(super) mod change;
 #[cfg(test)]
 mod leave_tests;
+mod majority;
+#[cfg(test)]
+mod majority_tests;
 pub(super) mod own_address;
 pub(super) mod plan;
 pub(super) mod propose;

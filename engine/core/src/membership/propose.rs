@@ -1,16 +1,15 @@
 //! Membership changes on the leader. It rejects a change that would lose the majority, and postpones the promotion of a
 //! learner that has not caught up.
 
-use raft::eraftpb::{ConfChangeType, ConfChangeV2};
-
 use super::change::{bounded, Change, Goal, Step, StepKind};
+use super::majority::leaves_a_majority;
 use super::plan::plan;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::own_entries::Planned;
 use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
-use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::error::Result;
 
 /// The leader's decision on a membership change.
 pub(crate) enum ChangePlan {
@@ -48,45 +47,10 @@ pub(crate) fn plan_change(
         // without it.
         return Ok(ChangePlan::TransferFirst(leaving));
     }
-    if !leaves_a_majority(local, consensus, peers, &planned)? {
+    if !leaves_a_majority(local, consensus, peers, change, &planned)? {
         return Ok(ChangePlan::Planned(Planned::Later));
     }
     Ok(ChangePlan::Planned(Planned::Entry(prost_raft::Message::encode_to_vec(&planned))))
-}
-
-/// Rejects the removal of a voter if the reachable voters would no longer form a majority. Such a change
-/// could never be undone, because the cluster could not commit anything after it.
-///
-/// Returns false if it is too early to tell: a voter may still be connecting if this node heard from it,
-/// or started, within the last election timeout.
-fn leaves_a_majority(local: &Local, consensus: &Consensus, peers: &PeerTable, planned: &ConfChangeV2) -> Result<bool> {
-    let (mut voters, mut fewer) = (local.cluster.voters.clone(), false);
-    for single in &planned.changes {
-        let voted = voters.contains(&single.node_id);
-        voters.retain(|id| *id != single.node_id);
-        if single.change_type == ConfChangeType::AddNode as i32 {
-            voters.push(single.node_id);
-        } else {
-            fewer |= voted;
-        }
-    }
-    let up = |id: NodeId| id == local.id || peers.is_available(local, consensus, id);
-    let down: Vec<NodeId> = voters.iter().copied().filter(|id| !up(*id)).collect();
-    if !fewer || down.len().saturating_mul(2) < voters.len() {
-        return Ok(true);
-    }
-
-    let spoke = |id: &NodeId| peers.info(*id).map_or(local.began, |info| info.at);
-    if down.iter().any(|id| local.is_within_work_timeout(spoke(id))) {
-        return Ok(false);
-    }
-    Err(Error::not_done(
-        ErrorCode::Membership,
-        format!(
-            "the remaining voters would be {voters:?}, but {down:?} cannot be reached, so there would be \
-             no majority and no leader; remove, replace or start those voters first"
-        ),
-    ))
 }
 
 /// Returns the change with promotions of lagging learners deferred: they are marked, and promoted once

@@ -62,6 +62,8 @@ pub(crate) enum Elder {
 /// What this node knows about a peer.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerInfo {
+    /// The address that the peer has announced for itself.
+    pub addr: String,
     pub directory: Option<Uid>,
     pub incarnation: Option<Uid>,
     /// Whether the peer is an initial member of the same cluster as this node, and may bootstrap it. It may
@@ -269,6 +271,7 @@ impl PeerTable {
         let newer = before
             .filter(|info| info.switch_revision.0 == hello.start && info.switch_revision.1 > hello.switch_revision);
         let info = PeerInfo {
+            addr: hello.addr.clone(),
             directory: Uid::from_bytes(&hello.directory),
             incarnation: Uid::from_bytes(&hello.incarnation),
             founder: hello.digest != 0
