@@ -64,7 +64,7 @@ async def run_node(args: argparse.Namespace, stop: asyncio.Event) -> None:
     node_id, peers, ticket = 1, None, None
     if args.peer_addr:
         # After a restart, build resumes the member in log_dir, even if no peer is running.
-        ticket = await Raft.request_id(args.raft_addr, *args.peer_addr)
+        ticket = await Raft.request_id(args.raft_addr, *args.peer_addr, log_dir=config.log_dir)
         node_id = ticket.get_reserved_id()
     elif not args.ignore_static_bootstrap:
         peers = load_peers(args.config)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -293,11 +294,13 @@ class BlockingRaft(BlockingClient, Generic[S]):
         peer_addr: str | None = None,
         timeout: Timeout = DEFAULT,
         tls: TlsConfig | None = None,
+        log_dir: str | os.PathLike[str] | None = None,
     ) -> ClusterJoinTicket:
         """Reserves an id in a running cluster, and returns the ticket for `join`, like `Raft.request_id`."""
         own_addr, peers = split_addresses(addrs, raft_addr, peer_addr)
         with BlockingClient(*peers, tls=tls) as client:
-            return client._run_on_client("request_id()", partial(request_id, raft_addr=own_addr, timeout=timeout))
+            request = partial(request_id, raft_addr=own_addr, timeout=timeout, log_dir=log_dir)
+            return client._run_on_client("request_id()", request)
 
     @staticmethod
     def join_cluster(

@@ -797,6 +797,7 @@ class Raft(Generic[S]):
         peer_addr: str | None = None,
         timeout: Timeout = DEFAULT,
         tls: TlsConfig | None = None,
+        log_dir: str | os.PathLike[str] | None = None,
     ) -> ClusterJoinTicket:
         """Reserves an id in a running cluster, and returns the ticket that a new node needs to `join`.
 
@@ -805,10 +806,13 @@ class Raft(Generic[S]):
         `request_id(raft_addr, one, other)`, and any of them may reply. Peers that are not up yet are retried until
         the deadline, which is 5 seconds by default.
 
-        If the cluster is still unavailable then, the ticket `is_provisional`. With either kind of ticket, `build`
-        resumes the member that `log_dir` holds for the node's address, so the same program restarts a node. Take the
-        node's id from `raft.node_id`. For a new node with a provisional ticket, `build` raises the cluster's error.
-        With `timeout=None`, this call waits for the cluster, even if the cluster is waiting for this node.
+        Pass the `log_dir` of the node's `Config`. If the cluster is still unavailable at the deadline, a new node then
+        gets the cluster's error, such as `RaftTimeout`. If that directory has a member to resume, the ticket
+        `is_provisional` instead. With either kind of ticket, `build` resumes the member at the node's address, so the
+        same program restarts a node. Take the node's id from `raft.node_id`.
+
+        Without `log_dir`, a new node gets a provisional ticket too, and `build` raises the cluster's error. With
+        `timeout=None`, this call waits for the cluster, even if the cluster is waiting for this node.
 
         If the cluster uses TLS, pass the new node's certificates as `tls`.
         """
@@ -817,7 +821,7 @@ class Raft(Generic[S]):
         refuse_inside_store("request_id()")
         own_addr, peers = split_addresses(addrs, raft_addr, peer_addr)
         async with RaftServiceClient.connect(*peers, tls=tls) as client:
-            return await request_id(client, own_addr, timeout)
+            return await request_id(client, own_addr, timeout, log_dir)
 
     async def join(
         self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None = None, *, timeout: Timeout = DEFAULT

@@ -1,6 +1,6 @@
 """Requests an id from a cluster, and resolves it to the member that already has a directory.
 
-`request_id` does not know the node's `log_dir`, and `build` receives only a number. So the process
+`request_id` may not know the node's `log_dir`, and `build` receives only a number. So the process
 remembers the ids that it has requested. Any other id is explicit, and is used as it is.
 """
 
@@ -12,6 +12,7 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from .._calls.caller import caller_of
@@ -25,6 +26,7 @@ from .._model.peers import Peers
 from .._model.status import Status
 from .._model.ticket import ClusterJoinTicket, is_provisional_id, provisional_id
 from .._util.cancel_scope import cancel_all
+from .._util.threads import in_thread
 from .member_directories import MemberDirectory, ids_at, member_to_resume, read_directories
 
 if TYPE_CHECKING:
@@ -86,11 +88,29 @@ async def ask_for_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout
         await cancel_all([reading])
 
 
-async def request_id(client: RaftServiceClient, raft_addr: str, timeout: Timeout) -> ClusterJoinTicket:
-    """Returns a ticket whose id `resolve_id` recognises."""
+async def request_id(
+    client: RaftServiceClient, raft_addr: str, timeout: Timeout, log_dir: str | os.PathLike[str] | None
+) -> ClusterJoinTicket:
+    """Returns a ticket whose id `resolve_id` recognises. Given `log_dir`, only a member gets a provisional one."""
+    checked_dir = None if log_dir is None else os.fsdecode(Config(log_dir=log_dir).log_dir)
     request = await ask_for_id(client, raft_addr, timeout)
+
+    if request.failure is not None and checked_dir is not None:
+        can_resume = await in_thread(partial(_has_member, checked_dir, request, caller_of(client).addrs))
+        if not can_resume:
+            raise plain_copy(request.failure)
+
     _REQUESTS[request.ticket.reserved_id] = request
     return request.ticket
+
+
+def _has_member(log_dir: str, request: IdRequest, peer_addrs: Sequence[str]) -> bool:
+    """If the ticket lacks the node's address, it may be any but those of the peers."""
+    if request.ticket.raft_addr:
+        return _find_member(request, {request.ticket.raft_addr}, log_dir) is not None
+
+    recorded = {addr for directory in read_directories(log_dir) for addr in directory.members.values()}
+    return _find_member(request, recorded.difference(peer_addrs), log_dir) is not None
 
 
 def resolve_id(given_id: int, raft_addr: str, config: Config, peers: Peers | None) -> tuple[int, Config, Peers | None]:
@@ -110,7 +130,7 @@ def resolve_id(given_id: int, raft_addr: str, config: Config, peers: Peers | Non
     log_dir = os.fsdecode(config.log_dir)
     member = _find_member(request, addrs, log_dir)
     if member is None and request.ticket.is_provisional:
-        raise _no_id_error(request.failure, raft_addr, log_dir)
+        raise _no_id_error(request, raft_addr, log_dir)
     if member is None or member.node_id == given_id:
         return given_id, config, peers
 
@@ -140,13 +160,14 @@ def _find_member(request: IdRequest, addrs: set[str], log_dir: str) -> MemberDir
     return None if was_wiped else member
 
 
-def _no_id_error(failure: RaftError | None, raft_addr: str, log_dir: str) -> RaftError:
+def _no_id_error(request: IdRequest, raft_addr: str, log_dir: str) -> RaftError:
     """Returns the error for a new node that the cluster could not give an id."""
-    error = plain_copy(failure or NoLeader("the cluster was unavailable", retryable=True))
+    error = plain_copy(request.failure or NoLeader("the cluster was unavailable", retryable=True))
     error.args = (
         f"the node at {raft_addr} got no id from its cluster, and log_dir "
-        f"{log_dir!r} has no member to resume at that address. Start the cluster "
-        f"and try again, or correct the addresses or log_dir. The request for an id failed: {error}",
+        f"{log_dir!r} has no member to resume at that address. The id {request.ticket.reserved_id} is only a "
+        "placeholder, so if your program has saved it, delete the saved id. Start the cluster and call request_id "
+        f"again, or correct the addresses or log_dir. The request for an id failed: {error}",
     )
     return error
 

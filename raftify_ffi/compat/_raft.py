@@ -148,15 +148,19 @@ class Raft(_node.Raft[S]):
         peer_addr: str | None = None,
         timeout: Timeout = DEFAULT,
         tls: TlsConfig | None = None,
+        log_dir: str | os.PathLike[str] | None = None,
     ) -> ClusterJoinTicket:
         """Reserves an id in a running cluster, and returns the ticket that a new node joins with.
 
         Call it as `request_id(raft_addr, peer_addr)` or `request_id(peer_addr)`. Some releases take a logger after the
-        addresses, which is ignored here.
+        addresses, which is ignored here. Pass the `log_dir` of the node's `Config`, so that a new node gets an error
+        from this call if the cluster is unavailable.
         """
         given = [addr for addr in addrs if isinstance(addr, str)]
         return as_ticket(
-            await _node.Raft.request_id(*given, raft_addr=raft_addr, peer_addr=peer_addr, timeout=timeout, tls=tls)
+            await _node.Raft.request_id(
+                *given, raft_addr=raft_addr, peer_addr=peer_addr, timeout=timeout, tls=tls, log_dir=log_dir
+            )
         )
 
     @staticmethod

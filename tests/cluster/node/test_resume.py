@@ -6,6 +6,7 @@ import asyncio
 import random
 import shutil
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -262,6 +263,39 @@ async def test_a_new_node_without_a_cluster_gets_an_error_and_no_directory(machi
         async with Raft.build(7, addr, KeyValue(), machines.config) as raft:
             with pytest.raises(NoLeader, match="call request_id again"):
                 await raft.join(ticket)
+
+
+async def test_with_log_dir_only_a_member_gets_a_ticket_without_a_cluster(machines):
+    seed, member, new = machines.addrs
+    requests = [Raft.request_id, compat.Raft.request_id, partial(asyncio.to_thread, BlockingRaft.request_id)]
+    options = {"timeout": HOPELESS, "log_dir": machines.log_dir}
+
+    async with machines:
+        await machines.start(0)
+        await machines.stop()
+        with pytest.raises(RaftTimeout, match=seed):
+            await Raft.request_id(seed, **options)  # the only directory is the seed's
+
+        await machines.start(0)
+        assert (await Raft.request_id(member, seed, timeout=TIMEOUT, log_dir=machines.log_dir)).reserved_id == 2
+        member_id = (await machines.start(1, "join_cluster")).node_id
+        await machines.settle()
+
+    for request in requests:
+        with pytest.raises(RaftTimeout, match=seed):
+            await request(new, seed, **options)
+    with pytest.raises(RaftTimeout, match=seed):
+        await Raft.request_id(member, seed, timeout=HOPELESS, log_dir=machines.log_dir / "missing")
+
+    for addrs in ([member, seed], [seed]):
+        ticket = await Raft.request_id(*addrs, **options)
+        assert Raft.build(ticket.reserved_id, member, KeyValue(), machines.config).node_id == member_id
+
+
+def test_a_saved_placeholder_without_a_member_is_reported(machines):
+    saved = provisional_id()
+    with pytest.raises(NoLeader, match=f"The id {saved} is only a placeholder.* delete the saved id"):
+        Raft.build(saved, machines.addrs[1], KeyValue(), machines.config)
 
 
 @pytest.mark.deep
