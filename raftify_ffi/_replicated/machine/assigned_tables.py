@@ -10,7 +10,7 @@ import copy
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from ..context import attributes_of
+from ..context import RUNNING, attributes_of
 from ..table.field import TableType
 from ..table.typed import Table
 
@@ -49,8 +49,12 @@ class AssignedTables:
 
     def convert_now(self, owner: object, names: Iterable[str]) -> None:
         for name in sorted(names):
-            if (id(owner), name) in self.pending:
-                for _ in self._convert(self.pending[id(owner), name]):
+            assignment = self.pending.get((id(owner), name))
+            if assignment is None:
+                continue
+            # Another thread can get here while the method is still assigning the table.
+            if RUNNING.on_access is not None or attributes_of(owner).get(name) is assignment.rows:
+                for _ in self._convert(assignment):
                     pass
 
     def convert_all(self) -> Iterator[None]:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
+from ..codec.stepwise import Steps
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
 from ..definition.interface import Interface
 from ..definition.methods import Method
@@ -49,9 +50,11 @@ class FieldAccess:
         self._owners = [*old.owners(), *new.owners()]
         #: The attributes of both versions and of their parts.
         self.names = {name for _, _, layout in self._owners for name in layout.attributes}
-        #: The names that were used and saved, in any object, and the names that were only assigned.
+        #: The names that the activation's thread has used and saved, in any object, and those it has only assigned.
         self.touched: set[str] = set()
         self.assigned: set[str] = set()
+        #: The names that other threads have used. They differ between nodes, so no result may depend on them.
+        self._used_elsewhere: set[str] = set()
         self.tables = AssignedTables()
         #: Whether a method is running, rather than the library. Its worker threads share the lock.
         self._is_in_method = False
@@ -96,22 +99,26 @@ class FieldAccess:
                 self._is_in_method = False
 
     def on_access_from_other_thread(self, owner: Replicated, name: str) -> None:
-        """That thread may work for the method. If it does not, one more field is saved and checked."""
+        """That thread may work for the method, or only read. `changed_elsewhere` tells afterwards."""
         moment = attributes_of(owner).get(RESERVED_ATTRIBUTE)
         if moment is self._moment or type(moment) is MomentAlone:
-            self._on_access(owner, name)
+            self._on_use(owner, name, self._used_elsewhere)
 
     def _on_access(self, owner: Replicated, name: str) -> None:
-        if name in self.touched and not self.tables.pending:
+        self._on_use(owner, name, self.touched)
+
+    def _on_use(self, owner: Replicated, name: str, used: set[str]) -> None:
+        if name in used and not self.tables.pending:
             return
         if name in self.names:
-            self._prepare(owner, {name})
+            self._prepare(owner, {name}, used)
         elif name in _WHOLE_OBJECT and (layouts := type(owner).__raftify__.layouts):
-            self._prepare(owner, self.names & layouts[0].attributes)
-            if layouts[0].tables and RUNNING.on_access is not None and self._is_in_method:
-                self.tables.exposed[id(owner)] = owner
+            with self._thread_lock:
+                self._prepare(owner, self.names & layouts[0].attributes, used)
+                if layouts[0].tables and used is self.touched and self._is_in_method:
+                    self.tables.exposed[id(owner)] = owner
 
-    def _prepare(self, owner: Replicated, names: set[str]) -> None:
+    def _prepare(self, owner: Replicated, names: set[str], used: set[str]) -> None:
         """Saves and converts these attributes in one step, before the method uses them."""
         with self._thread_lock:
             if not self._is_in_method:
@@ -120,9 +127,10 @@ class FieldAccess:
             own_drafts = RUNNING.drafts
             try:
                 RUNNING.drafts = None
-                if not names <= self.touched:
-                    for _ in self.touch(names):
+                if not names <= used:
+                    for _ in self._save(names):
                         pass
+                    used |= names
                 RUNNING.drafts = self._drafts  # rows get the same bytes on any thread
                 self.tables.convert_now(owner, names)
             finally:
@@ -130,9 +138,25 @@ class FieldAccess:
                 self._is_in_method = True
 
     def touch(self, names: set[str]) -> Iterator[None]:
+        yield from self._save(names)
+        self.touched |= names
+
+    def _save(self, names: set[str]) -> Iterator[None]:
         if self._log is not None:
             yield from self._log.save(names)
-        self.touched |= names
+
+    def changed_elsewhere(self) -> Steps:
+        """Returns the names that hold an object which another thread has changed. Reads never affect the result."""
+        if self._log is None or self._used_elsewhere <= self.touched:
+            return set()
+
+        changed = yield from self._log.changed_objects(self.touched | self._used_elsewhere, apart_from=self.touched)
+        if not changed:
+            return set()
+
+        # A field that shares such an object must count whether or not it was read.
+        yield from self._log.save(self.names)
+        return (yield from self._log.names_holding(changed))
 
     def save_ahead(self, function: Callable[..., Any]) -> Iterator[None]:
         """Saves the attributes that a function mentions, because it cannot pause for that once it

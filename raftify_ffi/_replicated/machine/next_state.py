@@ -145,6 +145,7 @@ class NextState:
         touched = self._access.touched | self._access.assigned
         if self._log is not None:
             touched |= await self._slices.run(self._log.reassigned_names())
+            touched |= await self._slices.run(self._access.changed_elsewhere())
         fields = list(new.fields.values())
         if not touched >= self._access.names:
             fields = await self._slices.run(changed_fields(old, new, state, touched))
