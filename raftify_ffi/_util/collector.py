@@ -11,6 +11,9 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
+#: More new objects than a step holds at once, and a number that no application would choose as its threshold.
+_PAUSE_THRESHOLD: Final = 200_003
+
 
 def _find_untrack() -> Callable[[object], None]:
     try:
@@ -49,32 +52,40 @@ def untracked_chunks(items: Iterable[Any], length: int, chunk_length: int) -> It
 
 
 class _Pause:
-    """Disables the collector until every user, on any thread, has left. Users must not yield or await meanwhile."""
+    """Postpones collections until every user, on any thread, has left. Users must not yield or await meanwhile.
+
+    It raises the collector's threshold. After `gc.disable`, it could not tell whether the application has called that too.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()  # a signal handler or a finalizer can be a user too
         self._users = 0
-        self._was_enabled = False
+        self._usual_threshold = gc.get_threshold()[0]
 
     def __enter__(self) -> None:
         with self._lock:
             self._users += 1
-            if self._users == 1:
-                self._was_enabled = gc.isenabled()
-                gc.disable()
+            threshold = gc.get_threshold()[0]
+            if 0 < threshold < _PAUSE_THRESHOLD:
+                self._usual_threshold = threshold
+                gc.set_threshold(_PAUSE_THRESHOLD)
 
     def __exit__(self, *_: object) -> None:
         with self._lock:
             self._users = max(0, self._users - 1)
-            if not self._users and self._was_enabled:
-                gc.enable()
+            if not self._users:
+                self._resume()
 
     def after_fork(self) -> None:
         """The users do not run in a forked child."""
         self._lock = threading.RLock()
-        if self._users and self._was_enabled:
-            gc.enable()
         self._users = 0
+        self._resume()
+
+    def _resume(self) -> None:
+        """Keeps a threshold that the application has set meanwhile."""
+        if gc.get_threshold()[0] == _PAUSE_THRESHOLD:
+            gc.set_threshold(self._usual_threshold)
 
 
 collections_paused: Final = _Pause()
@@ -82,7 +93,7 @@ os.register_at_fork(after_in_child=collections_paused.after_fork)
 
 
 def without_collections(steps: Iterator[T]) -> Iterator[T]:
-    """Runs each step with the collector disabled.
+    """Runs each step with collections postponed.
 
     The temporary objects of a step are freed by its end. If a collection saw them, they would count as long-lived,
     and trigger full collections of the whole state.

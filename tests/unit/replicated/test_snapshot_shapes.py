@@ -375,14 +375,15 @@ async def test_other_tasks_see_the_garbage_collector_unchanged_during_a_snapshot
     is_enabled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def rest(_: Pacer) -> None:
-        seen.add(gc.isenabled())
+        seen.add((gc.isenabled(), gc.get_threshold()))
 
     async def chunks() -> AsyncIterator[bytes]:
         for at in range(0, len(snapshot), 4096):
-            seen.add(gc.isenabled())
+            seen.add((gc.isenabled(), gc.get_threshold()))
             yield snapshot[at : at + 4096]
 
-    seen: set[bool] = set()
+    seen: set[tuple[bool, tuple[int, ...]]] = set()
+    thresholds = gc.get_threshold()
     monkeypatch.setattr(Pacer, "rest", rest)
     replica = Replica(holder := holder_of(Ledger))
     replica.state.values["a"] = Ledger(dict.fromkeys(range(COUNT), 1), [Account("ann", [])])
@@ -393,7 +394,7 @@ async def test_other_tasks_see_the_garbage_collector_unchanged_during_a_snapshot
         await machine.restore_chunks(chunks())
     finally:
         gc.enable()
-    assert seen == {is_enabled} and vars(machine.state)["values"] == replica.state.values
+    assert seen == {(is_enabled, thresholds)} and vars(machine.state)["values"] == replica.state.values
 
 
 class Orders(Replicated):
