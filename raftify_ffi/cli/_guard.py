@@ -1,48 +1,281 @@
-"""Runs a program that exits whenever `raftify_cli` does, even after a `kill -9`, which allows no cleanup.
+"""Runs a program as its parent, and kills all that it has started once `raftify_cli` hangs up or dies.
 
     python -I -S _guard.py DESCRIPTOR PROGRAM [ARGUMENT]...
 
-DESCRIPTOR is the reading end of a pipe, and `raftify_cli` alone has the other end. A process in the
-program's group waits there. If the pipe is closed without a word, it kills the group. This process itself
-becomes the program, so its exit code and its signals are the program's own.
+DESCRIPTOR is a socket, and `raftify_cli` alone has the other end. It sends `START`, and then one byte for each signal to
+forward to the program's process group. The guard replies with the program's process id, and exits with the program's exit code.
+It imports only the standard library.
 """
 
+from __future__ import annotations
+
 import os
+import select
 import signal
 import sys
+import time
+from collections import namedtuple
+from contextlib import suppress
+
+START = b"\0"
+#: Signals that usually ask a process to exit.
+EXIT_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+#: Signals whose meaning is up to the program, such as reopening its log files.
+USER_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM)
+
+#: How long the steps of an interrupted program may take to exit.
+_GRACE_PERIOD_S = 10.0
+_POLL_INTERVAL_S = 0.1
+_KILL_INTERVAL_S = 0.005
+_PR_SET_CHILD_SUBREAPER = 36
+
+_Process = namedtuple("_Process", "pid parent group session is_zombie")
 
 
-def guard(pipe: int) -> None:
-    """Kills this process's group if the pipe is closed without a message."""
-    # These signals are meant for the program, which may keep running after them.
-    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    # A reader of the program's output sees EOF only after every writer has closed it.
-    nowhere = os.open(os.devnull, os.O_RDWR)
-    for number in range(3):
-        os.dup2(nowhere, number)
-    if not os.read(pipe, 1):
-        os.kill(0, signal.SIGKILL)
+class ProcessTree:
+    """The processes that a program has started.
+
+    A process joins a session only by being started in it. So each session with one of these processes belongs to the program.
+    """
+
+    def __init__(self, program: int, guard: int | None = None) -> None:
+        self._sessions = {program}
+        self._guards = set() if guard is None else {guard}
+
+    def scan(self) -> list[_Process]:
+        """Returns the processes, and notes their sessions."""
+        others = _all_processes()
+        found: dict[int, _Process] = {}
+        while related := [one for one in others if self._is_related(one, found)]:
+            found.update((one.pid, one) for one in related)
+            self._sessions.update(one.session for one in related)
+            others = [one for one in others if one.pid not in found]
+
+        self._sessions = {one.session for one in found.values()}  # the id of an empty session can be reused
+        return list(found.values())
+
+    def _is_related(self, process: _Process, found: dict[int, _Process]) -> bool:
+        return process.parent in found or process.parent in self._guards or process.session in self._sessions
+
+    def kill(self) -> None:
+        """Returns once all have ended, except those of other users."""
+        killed: set[int] = set()
+        denied: set[int] = set()
+
+        def is_done(process: _Process) -> bool:
+            # A new zombie may have forked during the scan, or still have other threads.
+            return process.pid in denied or (process.is_zombie and process.pid in killed)
+
+        while left := [process for process in self.scan() if not is_done(process)]:
+            for process in left:
+                try:
+                    os.kill(process.pid, signal.SIGKILL)
+                except ProcessLookupError:
+                    pass
+                except PermissionError:
+                    denied.add(process.pid)
+                killed.add(process.pid)
+            time.sleep(_KILL_INTERVAL_S)
+
+        for process in self.scan() if denied else ():
+            if not process.is_zombie:
+                _warn(
+                    f"cannot kill process {process.pid} of the program, because another user owns it; kill it yourself"
+                )
 
 
-def main(pipe: int, program: list[str]) -> None:
-    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
-    os.set_inheritable(pipe, False)
-    # The guard is a grandchild: a program that waits for all its children would wait for a child, too.
-    if os.fork() == 0:
-        if os.fork() == 0:
-            guard(pipe)
-        os._exit(0)
-    os.wait()
-    for name in ("SIGPIPE", "SIGXFSZ"):  # Python ignores these, and the program would inherit that
-        signal.signal(getattr(signal, name), signal.SIG_DFL)
+def _all_processes() -> list[_Process]:
+    """Returns nothing if the system does not list them."""
     try:
+        return _processes_in_proc() if sys.platform == "linux" else _processes_from_ps()
+    except OSError:
+        return []
+
+
+def _processes_in_proc() -> list[_Process]:
+    if os.readlink("/proc/self") != str(os.getpid()):
+        return []  # these are the ids of another namespace
+
+    processes = []
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:  # it may have just ended
+            state, parent, group, session, *_ = file.read().rpartition(b")")[2].split()
+            processes.append(_Process(int(name), int(parent), int(group), int(session), state == b"Z"))
+    return processes
+
+
+def _processes_from_ps() -> list[_Process]:
+    import subprocess
+
+    command = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as ps:
+        lines = ps.communicate()[0].splitlines()
+
+    processes = []
+    for line in lines:
+        with suppress(OSError, ValueError):  # it may have just ended
+            *numbers, state = line.split()
+            pid, parent, group = map(int, numbers)
+            if pid != ps.pid:
+                processes.append(_Process(pid, parent, group, os.getsid(pid), state.startswith(b"Z")))
+    return processes
+
+
+class _Guard:
+    """Supervises one running program."""
+
+    def __init__(self, connection: int, program: int, cli: int) -> None:
+        self._connection = connection
+        self._cli = cli
+        self._program = program
+        self._tree = ProcessTree(program, os.getpid())
+        self._got_exit_signal = False
+
+    def run(self) -> int:
+        """Returns the program's exit code, as a shell would."""
+        child_exits = _watch_children()
+        while (code := self._reap()) is None:
+            readable, _, _ = select.select([self._connection, child_exits], [], [], _POLL_INTERVAL_S)
+            if child_exits in readable:
+                os.read(child_exits, 4096)
+            if self._connection in readable and not self._forward_signals():
+                self._kill()
+                return 128 + signal.SIGKILL
+
+        # A program that ends by itself may have started a daemon. An interrupted one has left its steps behind.
+        if code < 0 or (code > 0 and self._got_exit_signal):
+            self._stop_steps()
+        return code if code >= 0 else 128 - code
+
+    def _reap(self) -> int | None:
+        """Collects the children that have exited, and returns the program's code if it is among them."""
+        self._relay_to_cli()
+        while (exited := os.waitpid(-1, os.WNOHANG))[0]:
+            if exited[0] == self._program:
+                self._relay_to_cli()
+                return os.waitstatus_to_exitcode(exited[1])
+        return None
+
+    def _relay_to_cli(self) -> None:
+        """Passes on `kill $PPID`. Other senders, such as systemd, signal `raftify_cli` themselves."""
+        if sys.platform != "linux":
+            return
+        while received := signal.sigtimedwait([*EXIT_SIGNALS, *USER_SIGNALS], 0):
+            if received.si_pid == self._program and os.getppid() == self._cli:
+                os.kill(self._cli, received.si_signo)
+
+    def _forward_signals(self) -> bool:
+        """Returns False if `raftify_cli` has hung up."""
+        numbers = _receive(self._connection)
+        for number in numbers:
+            self._got_exit_signal |= number in EXIT_SIGNALS
+            self._signal_group(number)
+        return bool(numbers)
+
+    def _signal_group(self, number: int) -> None:
+        """The program must not have been reaped, or its id could be another's."""
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._program, number)
+
+    def _kill(self) -> None:
+        self._tree.scan()  # finds the sessions while their leaders still have parents
+        self._signal_group(signal.SIGKILL)
+        self._tree.kill()
+        reap_children()
+
+    def _stop_steps(self) -> None:
+        """Lets them clean up while the lock is still held."""
+        for process in self._tree.scan():
+            was_signalled = self._got_exit_signal and process.group == self._program
+            if not was_signalled:
+                with suppress(ProcessLookupError, PermissionError):
+                    os.kill(process.pid, signal.SIGTERM)
+
+        deadline = time.monotonic() + _GRACE_PERIOD_S
+        while time.monotonic() < deadline and not all(process.is_zombie for process in self._tree.scan()):
+            readable, _, _ = select.select([self._connection], [], [], _POLL_INTERVAL_S)
+            if readable and not _receive(self._connection):
+                break
+        self._tree.kill()
+        reap_children()
+
+
+def _receive(connection: int, limit: int = 4096) -> bytes:
+    """Returns no bytes once the other end is closed."""
+    try:
+        return os.read(connection, limit)
+    except ConnectionResetError:
+        return b""
+
+
+def _warn(text: str) -> None:
+    with suppress(OSError):
+        os.write(2, os.fsencode(f"{text}\n"))
+
+
+def reap_children() -> None:
+    """Collects the children that have exited."""
+    with suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+
+
+def _watch_children() -> int:
+    """Returns a descriptor that becomes readable when a child exits."""
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
+    return reading
+
+
+def _adopt_orphans() -> None:
+    """On Linux, a descendant whose parent exits then becomes a child of this process, and so can still be found."""
+    if sys.platform == "linux":
+        with suppress(ImportError, OSError, AttributeError):  # this build of Python cannot call libc
+            import ctypes
+
+            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+
+
+def _start(program: list[str], connection: int) -> int:
+    """Starts the program in a session of its own, and returns its id."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    reading, writing = os.pipe()
+    if pid := os.fork():
+        os.close(writing)
+        os.read(reading, 1)  # the child's end closes at its `exec`
+        os.close(reading)
+        return pid
+
+    try:
+        os.setsid()
+        os.write(connection, b"%d" % os.getpid())
+        if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the program would inherit that
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         os.execvp(program[0], program)
     except OSError as error:
-        sys.stderr.write(f"{program[0]}: {error.strerror}\n")
-        sys.stderr.flush()
+        _warn(f"{program[0]}: {error.strerror}")
+    finally:
         os._exit(126)
 
 
+def main(connection: int, program: list[str]) -> int:
+    cli = os.getppid()
+    os.set_inheritable(connection, False)
+    _adopt_orphans()
+    if _receive(connection, len(START)) != START:
+        return 128 + signal.SIGKILL
+
+    pid = _start(program, connection)
+    # A writer of the program's input gets an error only after every reader has closed it.
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    return _Guard(connection, pid, cli).run()
+
+
 if __name__ == "__main__":
-    main(int(sys.argv[1]), sys.argv[2:])
+    os._exit(main(int(sys.argv[1]), sys.argv[2:]))

@@ -3,18 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 import signal
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final
 
-from ._programs import run_program
-
-#: Signals that usually ask a process to exit.
-EXIT_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
-#: Signals whose meaning is up to the program, such as reopening its log files.
-_USER_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM)
+from ._guard import EXIT_SIGNALS, USER_SIGNALS
+from ._programs import SendSignal, run_program
 
 
 class ProgramSignals:
@@ -29,13 +22,13 @@ class ProgramSignals:
         #: Whether a program is running or being started.
         self.is_running = False
         self._on_exit_signal = on_exit_signal
-        self._group: int | None = None
+        self._send_signal: SendSignal | None = None
         #: Signals that arrived while the program was being started.
         self._pending: list[int] = []
         self._loop = asyncio.get_running_loop()
         # Under `nohup`, SIGHUP stays ignored, here and in the program.
         is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
-        self._handled: Collection[int] = {*EXIT_SIGNALS, *_USER_SIGNALS} - ({signal.SIGHUP} if is_nohup else set())
+        self._handled: Collection[int] = {*EXIT_SIGNALS, *USER_SIGNALS} - ({signal.SIGHUP} if is_nohup else set())
 
     def __enter__(self) -> ProgramSignals:
         for number in self._handled:
@@ -56,10 +49,10 @@ class ProgramSignals:
         try:
             return await run_program(program, environment, data, begun=self._started)
         finally:
-            self.is_running, self._group, self._pending = False, None, []
+            self.is_running, self._send_signal, self._pending = False, None, []
 
-    def _started(self, group: int) -> None:
-        self._group = group
+    def _started(self, send_signal: SendSignal) -> None:
+        self._send_signal = send_signal
         for number in self._pending:
             self._forward(number)
 
@@ -70,8 +63,7 @@ class ProgramSignals:
             self._on_exit_signal()
 
     def _forward(self, number: int) -> None:
-        if self._group is not None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(self._group, number)
+        if self._send_signal is not None:
+            self._send_signal(number)
         elif self.is_running:
             self._pending.append(number)

@@ -10,15 +10,18 @@ import asyncio
 import contextlib
 import os
 import shutil
-import signal
+import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from ._exit import InvalidUsage
+from ._guard import START, ProcessTree, reap_children
 
 _GUARD_SCRIPT: Final = str(Path(__file__).with_name("_guard.py"))
+
+SendSignal = Callable[[int], None]
 
 
 def typed_program(program: Sequence[str]) -> tuple[str, ...]:
@@ -37,46 +40,56 @@ async def run_program(
     program: Sequence[str],
     environment: Mapping[str, str] | None = None,
     data: bytes | None = None,
-    begun: Callable[[int], None] = lambda group: None,
+    begun: Callable[[SendSignal], None] = lambda send_signal: None,
 ) -> int:
     """Runs a program and returns its exit code, as a shell would.
 
     `environment` has variables that it gets in addition. `data` is its standard input, if that is not the
-    one of this process. `begun` is called with its process group.
+    one of this process. `begun` is called with a function that signals its process group.
     """
-    reading, writing = os.pipe()
-    try:
-        try:
-            process = await asyncio.create_subprocess_exec(
-                sys.executable, "-I", "-S", _GUARD_SCRIPT, str(reading), *program,
+    connection, guards_end = socket.socketpair()
+    with connection:
+        connection.setblocking(False)
+        with guards_end:
+            guard = await asyncio.create_subprocess_exec(
+                sys.executable, "-I", "-S", _GUARD_SCRIPT, str(guards_end.fileno()), *program,
                 env={**os.environ, **(environment or {})},
                 stdin=None if data is None else asyncio.subprocess.PIPE,
-                pass_fds=(reading,),
+                pass_fds=(guards_end.fileno(),),
                 start_new_session=True,
             )  # fmt: skip
-        finally:
-            os.close(reading)
-        begun(process.pid)
+
         try:
-            await process.communicate(data)
-        except asyncio.CancelledError:
-            with contextlib.suppress(ProcessLookupError):  # it has just ended
-                os.killpg(process.pid, signal.SIGKILL)
-            await process.wait()
-            raise
-        with contextlib.suppress(BrokenPipeError):  # the program has killed its guard, too
-            os.write(writing, b".")
-    finally:
-        os.close(writing)
-        _bury()
-    code = process.returncode
-    assert code is not None
+            _send(connection, START)
+            begun(lambda number: _send(connection, bytes([number])))
+            await guard.communicate(data)
+        finally:
+            code = await _hang_up(guard, connection)
     return code if code >= 0 else 128 - code
 
 
-def _bury() -> None:
-    """Takes note of the end of guards. They are children of this process if it is the first one of a
-    container."""
-    with contextlib.suppress(ChildProcessError):
-        while os.waitpid(-1, os.WNOHANG)[0]:
-            pass
+def _send(connection: socket.socket, message: bytes) -> None:
+    with contextlib.suppress(OSError):  # the guard has just ended
+        connection.send(message)
+
+
+async def _hang_up(guard: asyncio.subprocess.Process, connection: socket.socket) -> int:
+    """Has the guard kill the program if it still runs, and returns the guard's code. A cancellation waits for that."""
+    with contextlib.suppress(OSError):
+        connection.shutdown(socket.SHUT_WR)
+
+    cancellation = None
+    while guard.returncode is None:
+        try:
+            await guard.wait()
+        except asyncio.CancelledError as error:
+            cancellation = error
+
+    if guard.returncode < 0:  # the guard itself was killed
+        with contextlib.suppress(OSError, ValueError):  # before it had started the program
+            ProcessTree(int(connection.recv(32))).kill()
+    reap_children()  # orphans become children of this process if it is the first one of a container
+
+    if cancellation is not None:
+        raise cancellation
+    return guard.returncode

@@ -1,0 +1,154 @@
+"""The steps that a script starts under `raftify_cli lock`, `elect` and `queue work`."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftify_ffi import kit
+from raftify_ffi.cli import _guard
+from support.polling import TIMEOUT, eventually
+from support.running.processes import CLI, Process
+
+#: Holds a lock on the file that its argument names, for as long as it runs and the file `run` exists.
+STEP = """
+import fcntl, os, signal, sys, time
+kind = sys.argv[1]
+if "group" in kind:
+    os.setpgid(0, 0)
+if "session" in kind:
+    os.setsid()
+if "orphan" in kind and os.fork():
+    sys.exit()
+def clean_up(*_):
+    open(kind + ".cleaned", "w")
+    sys.exit()
+signal.signal(signal.SIGTERM, signal.SIG_IGN if "stubborn" in kind else clean_up)
+fcntl.flock(file := open(kind, "w"), fcntl.LOCK_EX)
+open(kind + ".started", "w")
+while os.path.exists("run"):
+    time.sleep(0.05)
+"""
+KINDS = ["plain", "group", "session", "group-orphan", *(["session-orphan"] if sys.platform == "linux" else [])]
+
+pytestmark = pytest.mark.xdist_group("kit_cli_signals")
+
+
+class Script:
+    """A shell script whose steps run in the background."""
+
+    def __init__(self, directory: Path, addr: str) -> None:
+        self.directory = directory
+        self.addr = addr
+        self.name = directory.name
+
+    def start(self, command: str, kinds: list[str], then: str = "wait") -> Process:
+        steps = "".join(f'env -i "{sys.executable}" -S step.py {kind} >/dev/null 2>&1 &\n' for kind in kinds)
+        waits = "".join(f"until [ -e {kind}.started ]; do sleep 0.05; done\n" for kind in kinds)
+        text = f"{steps}{waits}echo started\n{then}"
+        return Process([*CLI, *command.split(), self.addr, self.name, "--", "sh", "-c", text], self.directory)
+
+    def running(self, kinds: list[str] = KINDS) -> list[str]:
+        return [kind for kind in kinds if is_locked(self.directory / kind)]
+
+
+def is_locked(path: Path) -> bool:
+    with path.open() as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
+
+
+@pytest.fixture
+def script(kit_node, tmp_path: Path) -> Iterator[Script]:
+    (tmp_path / "step.py").write_text(STEP)
+    (tmp_path / "run").touch()
+    yield Script(tmp_path, kit_node[1].addr)
+    (tmp_path / "run").unlink()
+
+
+def test_a_lost_lock_kills_every_step_of_its_script_and_no_other(script: Script) -> None:
+    with (
+        Process([sys.executable, "step.py", "unrelated"], script.directory) as unrelated,
+        script.start("lock", KINDS) as holder,
+        kit.connect_blocking(script.addr) as shared,
+    ):
+        holder.wait_for_line("started")
+        eventually("the unrelated process", (script.directory / "unrelated.started").exists)
+        shared.break_lock(script.name)
+        holder.wait_for_line("sh was killed")
+
+        assert script.running([*KINDS, "unrelated"]) == ["unrelated"]
+        assert holder.wait(TIMEOUT) == 1
+        unrelated.kill()
+
+
+def test_every_step_is_killed_when_the_command_is(script: Script) -> None:
+    with script.start("elect", KINDS) as holder:
+        holder.wait_for_line("started")
+        holder.kill()
+        eventually("the end of the steps", lambda: not script.running())
+
+
+def test_the_steps_are_killed_when_only_the_guard_is(script: Script) -> None:
+    kinds = ["plain", "session", "group-orphan"]
+    with script.start("lock", kinds, then="kill -9 $PPID; wait") as holder:
+        assert holder.wait(TIMEOUT) == 128 + signal.SIGKILL
+        assert script.running(kinds) == []
+
+
+def test_the_steps_of_an_interrupted_script_clean_up_before_the_lock_is_released(script: Script) -> None:
+    with script.start("lock", KINDS) as holder:
+        holder.wait_for_line("started")
+        holder.interrupt(signal.SIGTERM)
+        assert holder.wait(TIMEOUT) == 128 + signal.SIGTERM
+        assert script.running() == []
+        assert {path.stem for path in script.directory.glob("*.cleaned")} == set(KINDS)
+
+
+@pytest.mark.deep
+def test_a_step_that_ignores_sigterm_is_killed_after_the_grace_period(script: Script) -> None:
+    with script.start("lock", ["stubborn-session"], then="trap 'exit 3' INT; echo waits; wait") as holder:
+        holder.wait_for_line("waits")
+        holder.interrupt(signal.SIGINT)
+        assert holder.wait(TIMEOUT) == 3
+        assert script.running(["stubborn-session"]) == []
+
+
+def test_a_killed_job_takes_its_steps_with_it_but_not_an_earlier_jobs_daemon(script: Script) -> None:
+    job = f'read kind; "{sys.executable}" -S step.py $kind >/dev/null 2>&1 & [ $kind = session-orphan ] && exit'
+    command = [*CLI, "queue", "work", script.addr, script.name, "--", "sh", "-c", f"{job}; wait"]
+    kinds = ["session-orphan", "session"]
+    with kit.connect_blocking(script.addr) as shared, Process(command, script.directory) as worker:
+        for kind in kinds:
+            shared.queue(script.name).put(f"{kind}\n")
+            eventually("the step", (script.directory / f"{kind}.started").exists)
+        worker.kill()
+        eventually("the end of the second job", lambda: not script.running(["session"]))
+        assert script.running(kinds) == ["session-orphan"]
+
+
+def test_the_daemons_of_a_script_that_succeeds_keep_running(script: Script) -> None:
+    with script.start("lock", KINDS, then="exit 0") as holder:
+        assert holder.wait(TIMEOUT) == 0
+        assert script.running() == KINDS
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells who has sent a signal")
+def test_a_script_can_signal_the_command_as_its_parent(script: Script) -> None:
+    with script.start("lock", [], then="trap 'exit 5' USR1; kill -USR1 $PPID; while :; do sleep 0.05; done") as holder:
+        assert holder.wait(TIMEOUT) == 5
+
+
+@pytest.mark.skipif(not os.path.exists("/bin/ps"), reason="only systems without /proc need ps")
+def test_ps_describes_a_process_as_the_kernel_does() -> None:
+    listed = {process.pid: process for process in _guard._processes_from_ps()}
+    assert listed[os.getpid()] == (os.getpid(), os.getppid(), os.getpgrp(), os.getsid(0), False)
