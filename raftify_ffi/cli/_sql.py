@@ -261,7 +261,7 @@ def sql(
         raise click.UsageError("--import cannot be combined with a statement")
     if file is not None or statement == "-":
         with _sql_dumps.opened(file or "-") as source:
-            if file is None and not (source.is_dump or source.is_database):
+            if file is None and not _sql_dumps.is_loadable(source):
                 return run(addr, "".join(source.lines()), parameters, timeout, output)
             with _session(addrs, timeout) as session:
                 load = _sql_dumps.load if file is None else _sql_dumps.import_source

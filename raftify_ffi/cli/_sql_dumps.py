@@ -23,6 +23,7 @@ from .._sql.syntax import Kind, classify
 from .._sql.tokens import quoted, words_of
 from . import _render
 from ._exit import CliError, ExitCode, code_of, one_line
+from ._python_dump import is_python_dump
 from ._sql_database_file import open_database
 from ._sql_source import DUMP_HEADER, Source
 
@@ -49,14 +50,27 @@ Located = list[tuple[int, str]]
 def opened(path: str) -> Iterator[Source]:
     """Opens a file, or stdin for `-`."""
     if path == "-":
-        yield Source(sys.stdin.buffer if sys.stdin else io.BytesIO(), "stdin")
+        with contextlib.closing(Source(sys.stdin.buffer if sys.stdin else io.BytesIO(), "stdin")) as source:
+            yield source
         return
     try:
         stream = open(path, "rb")  # noqa: SIM115
     except OSError as error:
         raise CliError(f"{path}: {error.strerror}; pass a readable file", ExitCode.USAGE) from None
-    with stream:
-        yield Source(stream, path)
+    with stream, contextlib.closing(Source(stream, path)) as source:
+        yield source
+
+
+def is_loadable(source: Source) -> bool:
+    """Returns whether the input is a database or a dump, rather than a script. That can take reading all of it."""
+    if source.is_dump or source.is_database:
+        return True
+    if not source.starts_as_python_dump:
+        return False
+
+    with source.previewed(), contextlib.suppress(InvalidArgument):  # running the script reports it
+        return is_python_dump(sql for _, sql in _statements(source, source.lines()))
+    return False
 
 
 def is_complete(text: str) -> bool:
@@ -115,6 +129,8 @@ def load(session: BlockingSession, source: Source) -> int:
     if size > CHUNK_BYTES and _is_empty(session):
         return _import_dump(session, source, chain(head, lines))
     statements = list(_committed(_statements(source, chain(head, lines))))
+    if source.starts_as_python_dump:
+        statements.insert(0, (1, _NO_FOREIGN_KEYS))
     with naming_lines(statements):
         return sum(rows.rowcount for rows in _commit(session, [sql for _, sql in statements]))
 

@@ -19,6 +19,7 @@ from .._sql.syntax import Kind, classify
 from .._sql.tokens import words_of
 from . import _render, _sql_dumps
 from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
+from ._sql_source import Source
 
 _HISTORY_FILE: Final = "~/.raftify_sql_history"
 _HISTORY_LINES: Final = 1000
@@ -83,16 +84,23 @@ class Shell:
 
     def _read(self, path: str) -> None:
         with _sql_dumps.opened(path) as source:
-            if source.is_dump or source.is_database:
-                if self._session.session.in_transaction:
-                    raise CliError("a dump or database cannot be loaded in a transaction; run COMMIT or ROLLBACK first")
+            if path == "-" and source.is_pipe and source.starts_as_python_dump:
+                # A program that drives the shell waits for each result, so the rest cannot be examined first.
+                with _suggesting_import():
+                    self._run_script(source)
+            elif not _sql_dumps.is_loadable(source):
+                self._run_script(source)
+            elif self._session.session.in_transaction:
+                raise CliError("a dump or database cannot be loaded in a transaction; run COMMIT or ROLLBACK first")
+            else:
                 self._show(Rows(rowcount=_sql_dumps.load(self._session, source)))
-                return
-            pending, lines_before = "", 0
-            for number, line in enumerate(source.lines(), start=1):
-                pending = pending + line if pending and ";" not in line else self._feed(pending + line, lines_before)
-                lines_before = lines_before if pending else number
-            self._run_sql(pending, lines_before)
+
+    def _run_script(self, source: Source) -> None:
+        pending, lines_before = "", 0
+        for number, line in enumerate(source.lines(), start=1):
+            pending = pending + line if pending and ";" not in line else self._feed(pending + line, lines_before)
+            lines_before = lines_before if pending else number
+        self._run_sql(pending, lines_before)
 
     def _feed(self, text: str, lines_before: int | None) -> str:
         """Runs the text if it is complete. Otherwise returns it, to be continued."""
@@ -171,6 +179,18 @@ class Shell:
 
 def _described(error: RaftError | CliError) -> tuple[str, ExitCode]:
     return one_line(error) + outcome_hint(error), error.code if isinstance(error, CliError) else code_of(error)
+
+
+@contextlib.contextmanager
+def _suggesting_import() -> Iterator[None]:
+    try:
+        yield
+    except (RaftError, CliError):
+        _render.line(
+            "note: the input ran as a script, with foreign keys enforced; if it is a dump, load it with `--import -`",
+            err=True,
+        )
+        raise
 
 
 @contextlib.contextmanager

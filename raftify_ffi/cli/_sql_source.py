@@ -9,8 +9,10 @@ import os
 import re
 import shutil
 import stat
+import tempfile
 import zlib
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -18,6 +20,7 @@ from typing import IO, Final
 
 from .._sql.client.scripts import line_ending
 from ._exit import CliError, ExitCode
+from ._python_dump import FIRST_STATEMENT
 
 DUMP_HEADER: Final = ("PRAGMA foreign_keys=OFF;", "BEGIN TRANSACTION;")
 #: The `sqlite3` shell writes this comment before a dump that has virtual tables.
@@ -27,6 +30,8 @@ _GZIP_HEADER: Final = b"\x1f\x8b"
 #: Enough to recognise every format.
 _HEAD_BYTES: Final = 512
 _BLOCK_BYTES: Final = 64 << 10
+#: More input than this is kept in a temporary file while it is examined.
+_SPOOL_BYTES: Final = 16 << 20
 #: How text starts in each wide encoding: with a byte order mark, or with ASCII. Windows PowerShell writes UTF-16.
 _ENCODINGS: Final = {
     "UTF-32LE": rb"\xff\xfe\0\0",
@@ -77,8 +82,10 @@ class Source:
 
     def __init__(self, stream: IO[bytes], name: str) -> None:
         self.name = name
+        self._files = ExitStack()
         #: The status of the regular file that holds exactly these bytes, and its real path if that is known.
         self._status, self.path = _regular_file(stream)
+        self.is_pipe = self._status is None
         head, blocks = _peek(stream)
         if head.startswith(_GZIP_HEADER):
             self._status = self.path = None
@@ -93,6 +100,7 @@ class Source:
         self._head = [] if self.is_database else [self._rest.readline().removeprefix(codecs.BOM_UTF8)]
         self._line_ending = line_ending(b"".join(self._head).decode(errors="replace"))
         self.is_dump = not self.is_database and self._read_dump_header()
+        self.starts_as_python_dump = b"".join(self._head).startswith(FIRST_STATEMENT.encode())
 
     def _decompressed(self, blocks: Iterator[bytes]) -> Iterator[bytes]:
         try:
@@ -133,6 +141,21 @@ class Source:
         is_converted = self._line_ending == "\r\n"
         for line in chain(self._head, self._rest):
             yield (line.replace(b"\r\n", b"\n") if is_converted else line).decode(errors="surrogateescape")
+
+    @contextmanager
+    def previewed(self) -> Iterator[None]:
+        """Reads the input to its end. Whatever `lines` yields in this block, it yields again afterwards."""
+        spool = self._files.enter_context(tempfile.SpooledTemporaryFile(_SPOOL_BYTES))  # noqa: SIM115
+        shutil.copyfileobj(self._rest, spool)
+        self._rest = spool
+        spool.seek(0)
+        try:
+            yield
+        finally:
+            spool.seek(0)
+
+    def close(self) -> None:
+        self._files.close()
 
     def copy_to(self, file: IO[bytes]) -> None:
         """Copies a database."""

@@ -472,3 +472,70 @@ def test_null_and_infinity_differ_from_any_text(sql: Sql) -> None:
     assert cells == ["NULL", "-", "'NULL'", "Infinity", "-Infinity", "'Infinity'"]
     values = [row["column1"] for row in json.loads(sql(query)[1])]
     assert values == [None, "-", "NULL", {"float": "Infinity"}, {"float": "-Infinity"}, "Infinity"]
+
+
+# ---- dumps from Python's iterdump ------------------------------------------------------------------------------------
+
+
+def python_dump(note: str = "a\nb") -> str:
+    """`orders` comes before the table that it refers to."""
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript("""
+            CREATE TABLE users (id INTEGER PRIMARY KEY AUTOINCREMENT, note TEXT);
+            CREATE TABLE orders (user REFERENCES users (id));
+            CREATE INDEX by_user ON orders (user);
+            CREATE TRIGGER kept AFTER DELETE ON users BEGIN SELECT 1; END;
+            INSERT INTO orders VALUES (1);
+        """)
+        db.execute("INSERT INTO users VALUES (1, ?)", [note])
+        db.execute("ANALYZE")
+        return "".join(f"{line}\n" for line in db.iterdump())
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        python_dump().encode(),
+        python_dump().encode("utf-8-sig"),
+        python_dump().replace("\n", "\r\n").encode("utf-8-sig"),
+        python_dump().encode("utf-16"),
+        python_dump().replace(";\n", ";").encode(),
+        gzip.compress(python_dump().encode(), mtime=0),
+    ],
+    ids=["plain", "BOM", "CRLF", "UTF-16", "one line", "gzip"],
+)
+def test_a_python_dump_loads_from_stdin_and_from_a_file(sql: Sql, addr: str, tmp_path: Path, saved: bytes) -> None:
+    (path := tmp_path / "dump.sql").write_bytes(saved)
+    with path.open("rb") as file:
+        for arguments, stdin in [(["-"], saved), ([".read", str(path)], b""), ([], file)]:
+            drop_all(addr)
+            code, output = sql(*arguments, stdin=stdin)
+            assert code == 0, output
+            with closing(dbapi.connect(f"raftify://{addr}")) as db:
+                assert db.execute("SELECT note FROM orders JOIN users ON user = id").fetchall() == [("a\nb",)]
+
+
+def test_a_large_python_dump_is_loaded_in_chunks(sql: Sql, addr: str) -> None:
+    assert sql("-", stdin=python_dump("x" * _sql_dumps.CHUNK_BYTES).encode())[0] == 0
+    with closing(dbapi.connect(f"raftify://{addr}")) as db:
+        assert db.execute("SELECT length(note) FROM users").fetchall() == [(_sql_dumps.CHUNK_BYTES,)]
+
+
+def test_a_python_dump_that_is_piped_into_the_shell_fails_with_advice(sql: Sql) -> None:
+    code, output = sql(stdin=python_dump().encode())
+    assert code != 0 and "--import -" in output
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        'CREATE TABLE b (id REFERENCES a); INSERT INTO "b" VALUES(7); SELECT 1; COMMIT;',
+        "CREATE TABLE b (id REFERENCES a); INSERT INTO b VALUES (7); COMMIT;",
+        'CREATE TABLE q (id REFERENCES a); CREATE TABLE c (x); INSERT INTO "q" VALUES(7); COMMIT;',
+        'CREATE TABLE z (x); INSERT INTO "z" VALUES(1); CREATE TABLE y (id REFERENCES a); INSERT INTO "y" VALUES(7); COMMIT;',
+    ],
+)
+def test_a_script_that_starts_like_a_python_dump_has_its_foreign_keys_enforced(sql: Sql, statements: str) -> None:
+    script = f"BEGIN TRANSACTION;\nCREATE TABLE a (id INTEGER PRIMARY KEY);\n{statements}\n"
+    code, output = sql("-", stdin=script.encode())
+    assert code != 0 and "FOREIGN KEY" in output
