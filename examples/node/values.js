@@ -1,6 +1,8 @@
 /**
  * Converts between JSON text and the MessagePack values of a replicated Python class, without rounding integers or
  * decimals. JSON.parse and JSON.stringify alone would pass every number through a 64-bit float.
+ *
+ * Dicts and records are Maps, because an object moves keys such as "7" to the front, and treats "__proto__" specially.
  */
 import { decode, decodeTimestampToTimeSpec, encode, EXT_TIMESTAMP, ExtData, ExtensionCodec } from '@msgpack/msgpack';
 import { ANY, parseType } from './types.js';
@@ -17,6 +19,15 @@ const MAP = { short: 0x80, long: 0xdf };
 
 const INTEGER = /^-?\d+$/;
 
+/** Both parsers build objects. With this prefix, every key is an ordinary one, until `withMaps` removes it. */
+const KEY_PREFIX = '$';
+
+/** Decodes the keys that are strings. It wraps them, because the library rejects the string "__proto__". */
+const keyDecoder = {
+  canBeCached: () => true,
+  decode: (bytes, start, length) => new String(Buffer.from(bytes.subarray(start, start + length)).toString()),
+};
+
 /** A number as it was written. Only its Python type tells how to encode it. */
 class Numeral {
   /** @param {string} text */
@@ -31,17 +42,26 @@ export function parseJson(json) {
 
   /** @type {Numeral[]} */
   const numerals = [];
-  const withIndexes = json.replace(/"(?:[^"\\]|\\.)*"|-?\d[\d.eE+-]*/g, (token) => {
+  const withIndexes = json.replace(/"(?:[^"\\]|\\.)*"(\s*:)?|-?\d[\d.eE+-]*/g, (token, colon) => {
+    if (colon !== undefined) return `"${KEY_PREFIX}${token.slice(1)}`;
     if (token.startsWith('"')) return token;
     numerals.push(new Numeral(token));
     return String(numerals.length - 1);
   });
-  return JSON.parse(withIndexes, (_, value) => (typeof value === 'number' ? numerals[value] : value));
+  return withMaps(JSON.parse(withIndexes, (_, value) => (typeof value === 'number' ? numerals[value] : value)));
 }
 
 /** Decodes a result. Integers beyond 32 bits become BigInts. @param {Uint8Array} bytes @returns {any} */
 export function decodeResult(bytes) {
-  return decode(bytes, { useBigInt64: true, extensionCodec, mapKeyConverter: keyText });
+  const mapKeyConverter = (/** @type {unknown} */ key) => KEY_PREFIX + keyText(key);
+  return withMaps(decode(bytes, { useBigInt64: true, extensionCodec, keyDecoder, mapKeyConverter }));
+}
+
+/** Replaces each object, whose keys have the prefix, by a Map. @param {any} value @returns {any} */
+function withMaps(value) {
+  if (Array.isArray(value)) return value.map(withMaps);
+  if (!isPlainObject(value)) return value;
+  return new Map(Object.entries(value).map(([key, item]) => [key.slice(KEY_PREFIX.length), withMaps(item)]));
 }
 
 /** Formats a decoded result. @param {any} value @returns {string} */
@@ -51,9 +71,9 @@ export function formatJson(value) {
   if (Object.is(value, -0)) return '-0.0';
   if (value instanceof ExtData) return JSON.stringify(isoTime(value));
   if (Array.isArray(value)) return `[${value.map(formatJson).join(',')}]`;
-  if (!isPlainObject(value)) return JSON.stringify(value);
+  if (!(value instanceof Map)) return JSON.stringify(value);
 
-  const entries = Object.entries(value).map(([key, item]) => `${JSON.stringify(key)}:${formatJson(item)}`);
+  const entries = [...value].map(([key, item]) => `${JSON.stringify(key)}:${formatJson(item)}`);
   return `{${entries.join(',')}}`;
 }
 
@@ -78,7 +98,7 @@ export function encodeCall(className, version, method, args) {
 function encodeValue(value, type) {
   if (value instanceof Numeral) return encodeNumeral(value.text, type);
   if (Array.isArray(value)) return encodeArray(value, type);
-  if (isPlainObject(value)) return encodeMap(value, type);
+  if (value instanceof Map) return encodeMap(value, type);
   return encode(value, { useBigInt64: true });
 }
 
@@ -89,13 +109,13 @@ function encodeArray(items, type) {
   return container(ARRAY, encoded);
 }
 
-/** @param {Record<string, unknown>} object @param {Type} type */
-function encodeMap(object, type) {
-  const member = type.find(({ kind, tag }) => kind === 'map' && matchesTag(tag && object[tag.field], tag));
+/** @param {Map<string, unknown>} map @param {Type} type */
+function encodeMap(map, type) {
+  const member = type.find(({ kind, tag }) => kind === 'map' && matchesTag(tag && map.get(tag.field), tag));
   const keys = member?.keys ?? ANY;
   const hasIntegerKeys = allows(keys, 'int') && !allows(keys, 'str');
 
-  const entries = Object.entries(object).map(([key, item]) => [
+  const entries = [...map].map(([key, item]) => [
     hasIntegerKeys && INTEGER.test(key) ? encodeNumeral(key, keys) : encode(key),
     encodeValue(item, member?.fields?.get(key) ?? member?.items ?? ANY),
   ]);
@@ -158,8 +178,8 @@ function isoTime({ data }) {
 
 /** @param {unknown} key */
 function keyText(key) {
-  if (typeof key === 'string' || typeof key === 'number') return String(key);
-  return key instanceof ExtData ? isoTime(key) : formatJson(key);
+  if (key instanceof String || typeof key === 'number') return String(key);
+  return key instanceof ExtData ? isoTime(key) : formatJson(withMaps(key));
 }
 
 /** @param {Type} type @param {string} kind */

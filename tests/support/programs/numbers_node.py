@@ -12,6 +12,7 @@ import msgspec
 from raftify_ffi import Config, Json, Replicated, command, query, run
 
 MOMENT = datetime(2024, 2, 29, 12, 0, 0, 123456, timezone.utc)
+UNSORTED = {"b": 0, "10": 0, "__proto__": 0, "2": 0}
 
 
 @dataclass
@@ -67,6 +68,14 @@ class Numbers(Replicated):
 
     @command
     def anything(self, value: Json) -> Json:
+        return value
+
+    @query
+    def keys(self, value: dict[str, int] = UNSORTED) -> list[str]:
+        return list(value)
+
+    @query
+    def by_number(self, value: dict[int, str]) -> dict[int, str]:
         return value
 
     @command

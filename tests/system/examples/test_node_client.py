@@ -1,4 +1,4 @@
-"""The Node.js binding's shared queue, and the numbers of `call.js`."""
+"""The Node.js binding's shared queue, and the values of `call.js`."""
 
 from __future__ import annotations
 
@@ -101,6 +101,25 @@ def call(program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 )
 def test_numbers_are_exact_in_both_directions(call: Call, method: str, value: str, result: str) -> None:
     assert call(method, f"value={value}") == (0, result)
+
+
+@pytest.mark.parametrize(
+    ("method", "value"),
+    [
+        ("anything", '{"b":1,"10":[{"3":0,"1":0}],"2":3}'),
+        ("anything", '{"__proto__":{"__proto__":null},"constructor":"__proto__","toJSON":1}'),
+        ("anything", '{"":"\\":","$a":["b",":"],"é\\":":1,"%s":2}' % ("long" * 100)),
+        ("by_number", '{"30":"a","-1":"b","4":"c"}'),
+    ],
+    ids=["integers", "special", "punctuation", "typed"],
+)
+def test_dicts_keep_their_keys_and_order_in_both_directions(call: Call, method: str, value: str) -> None:
+    assert call(method, f"value={value}") == (0, value)
+
+
+def test_a_method_gets_keys_in_the_order_of_the_argument_or_default(call: Call) -> None:
+    assert call("keys", 'value={"9" : 0, "__proto__": 0, "1": 0}') == (0, '["9","__proto__","1"]')
+    assert call("keys") == (0, '["b","10","__proto__","2"]')
 
 
 def test_defaults_are_sent_back_exactly(call: Call) -> None:
