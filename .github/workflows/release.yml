@@ -108,5 +108,9 @@ jobs:
           name: c-archives
           path: dist
       # The release exists already if the tag was created with it, or if this job runs again.
-      - run: gh release view "$GITHUB_REF_NAME" || gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md."
+      - run: >-
+          gh release view "$GITHUB_REF_NAME" ||
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md."
       - run: gh release upload "$GITHUB_REF_NAME" --clobber dist/*
+      # This comes last, because an immutable release accepts no files once it is published.
+      - run: gh release edit "$GITHUB_REF_NAME" --draft=false

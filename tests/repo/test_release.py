@@ -85,6 +85,11 @@ def test_each_built_file_reaches_only_the_job_that_publishes_it(file, job):
     assert f"name: {artifact}\n" in release_job(job)
 
 
+def test_a_release_is_a_draft_until_it_has_its_archives():
+    steps = re.findall(r"gh release (create|upload|edit) \S+ (\S+)", release_job("publish-c-archives"))
+    assert steps == [("create", "--draft"), ("upload", "--clobber"), ("edit", "--draft=false")]
+
+
 def test_a_manual_run_publishes_nothing():
     assert "if: github.event_name == 'push'\n" in release_job("publish")
     assert "needs: publish\n" in release_job("publish-c-archives")
