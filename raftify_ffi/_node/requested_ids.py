@@ -105,7 +105,7 @@ async def request_id(
 
 
 def _has_member(log_dir: str, request: IdRequest, peer_addrs: Sequence[str]) -> bool:
-    """If the ticket lacks the node's address, it may be any but those of the peers."""
+    """Without the node's address, a member at any address except the peers' counts."""
     if request.ticket.raft_addr:
         return _find_member(request, {request.ticket.raft_addr}, log_dir) is not None
 

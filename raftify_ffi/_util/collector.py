@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-#: More new objects than a step holds at once, and a number that no application would choose as its threshold.
+#: It exceeds the objects that a step holds at once. It is unusual, so that an application's own threshold differs from it.
 _PAUSE_THRESHOLD: Final = 200_003
 
 

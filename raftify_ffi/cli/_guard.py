@@ -58,7 +58,7 @@ class ProcessTree:
         return process.parent in found or process.parent in self._guards or process.session in self._sessions
 
     def kill(self) -> None:
-        """Returns once all have ended, except those of other users."""
+        """Kills the processes, and waits for them to end. It only reports a process that another user owns."""
         killed: set[int] = set()
         denied: set[int] = set()
 

@@ -142,7 +142,7 @@ def test_the_daemons_of_a_script_that_succeeds_keep_running(script: Script) -> N
         assert script.running() == KINDS
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells who has sent a signal")
+@pytest.mark.skipif(sys.platform != "linux", reason="macOS has no sigtimedwait")
 def test_a_script_can_signal_the_command_as_its_parent(script: Script) -> None:
     with script.start("lock", [], then="trap 'exit 5' USR1; kill -USR1 $PPID; while :; do sleep 0.05; done") as holder:
         assert holder.wait(TIMEOUT) == 5
