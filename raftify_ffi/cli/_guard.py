@@ -27,6 +27,8 @@ USER_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM)
 _GRACE_PERIOD_S = 10.0
 _POLL_INTERVAL_S = 0.1
 _KILL_INTERVAL_S = 0.005
+#: How long a scan's sessions are trusted. One of them may end, and another program's may get its id.
+_SESSION_EXPIRY_S = 2.0
 _PR_SET_CHILD_SUBREAPER = 36
 
 _Process = namedtuple("_Process", "pid parent group session is_zombie")
@@ -39,12 +41,18 @@ class ProcessTree:
     """
 
     def __init__(self, program: int, guard: int | None = None) -> None:
+        self._program = program
         self._sessions = {program}
+        self._scanned_at = time.monotonic()
         self._guards = set() if guard is None else {guard}
 
     def scan(self) -> list[_Process]:
         """Returns the processes, and notes their sessions."""
         others = _all_processes()
+        if time.monotonic() - self._scanned_at > _SESSION_EXPIRY_S:
+            self._sessions &= {self._program}
+        self._scanned_at = time.monotonic()
+
         found: dict[int, _Process] = {}
         while related := [one for one in others if self._is_related(one, found)]:
             found.update((one.pid, one) for one in related)
@@ -168,7 +176,9 @@ class _Guard:
         """Returns False if `raftify_cli` has hung up."""
         numbers = _receive(self._connection)
         for number in numbers:
-            self._got_exit_signal |= number in EXIT_SIGNALS
+            if number in EXIT_SIGNALS:
+                self._got_exit_signal = True
+                self._tree.scan()  # as in `_kill`
             self._signal_group(number)
         return bool(numbers)
 
@@ -178,7 +188,7 @@ class _Guard:
             os.killpg(self._program, number)
 
     def _kill(self) -> None:
-        self._tree.scan()  # finds the sessions while their leaders still have parents
+        self._tree.scan()  # without `_adopt_orphans`, a session can be found only while its leader has its parent
         self._signal_group(signal.SIGKILL)
         self._tree.kill()
         reap_children()
