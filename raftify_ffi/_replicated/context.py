@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import InvalidArgument
 from .formats import NEWEST_FORMAT
+from .index_gaps import IndexGap
 from .random import EntryRandom
 
 if TYPE_CHECKING:
@@ -24,8 +25,8 @@ class Moment:
     """The context of the current or most recent command. It is identical on every node and in every replay."""
 
     __slots__ = (
-        "_alarmed", "_changed", "_entry", "_format", "_prefix_lengths", "_random", "_restore_id", "_strict", "_term",
-        "_term_start", "index", "now", "version",
+        "_alarmed", "_changed", "_entry", "_format", "_index_gaps", "_prefix_lengths", "_random", "_restore_id",
+        "_strict", "_term", "_term_start", "index", "now", "version",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -57,6 +58,8 @@ class Moment:
         self._prefix_lengths: set[int] = set()
         #: Identifies this node's copy of the state to its readers (`state_id.py`). Commands must not use it.
         self._restore_id = b""
+        #: The indexes that restores have skipped, as far as this node knows. Commands must not use them.
+        self._index_gaps: tuple[IndexGap, ...] = ()
 
     @property
     def random(self) -> EntryRandom:

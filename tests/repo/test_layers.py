@@ -62,7 +62,7 @@ SQL_LAYERS = [
     ["store"],
 ]
 REPLICATED_LAYERS = [
-    ["__init__", "formats"],
+    ["__init__", "formats", "index_gaps"],
     ["random"],
     ["context"],
     ["restored"],

@@ -41,6 +41,7 @@ from ..definition.signature import Signature, wrong_call
 from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
 from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT, TOUCHED_FIELDS_FORMAT
+from ..index_gaps import MIN_GAP, IndexGap, merged
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
 from ..snapshot.rows import Reading, head_of, snapshot_of, whole
@@ -444,6 +445,13 @@ class Machine(Store, Digests, Quota, ShareOwner):
             return b""
         return await snapshot_of(self.interface, self.state, self._moment, self.versions, self.warn_once)
 
+    def reached(self, index: int) -> None:
+        if self.has_begun and index - self._moment.index >= MIN_GAP:
+            self._add_index_gaps([IndexGap(self._moment.index, index)])
+
+    def _add_index_gaps(self, gaps: list[IndexGap]) -> None:
+        self._moment._index_gaps = merged([*self._moment._index_gaps, *gaps])
+
     def warn_once(self, key: str, text: str) -> None:
         if key not in self._warned:
             self._warned.add(key)
@@ -483,6 +491,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.declared = interfaces_for_state(self.declared, head)
         self.versions = versions
         self._moment.index, self._moment.now = head["index"], head["time"] / 1e6
+        if head["index"]:  # an initial state is a log entry, which must be read as in earlier releases
+            self._add_index_gaps(msgspec.convert(head.get("index_gaps", []), type=list[IndexGap]))
         self.has_begun = True
         self.enter(interface, state)
         self.size.reset(reading.size)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -25,6 +25,7 @@ from ..definition.hashes import read_description, written_description
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import versions_of
 from ..formats import NEWEST_FORMAT
+from ..index_gaps import IndexGap
 from ..versions.class_checks import Enums, enums_of, renumbered
 from ..versions.history import Versions
 from ..versions.schema import Change, Schema, listed, schema_changes, schema_of
@@ -47,10 +48,12 @@ _END_MARKER: Final = row(msgpack.encode(None))
 _read_row: Final = msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 
 
-def head(interface: Interface, index: int, now: float, versions: Versions) -> bytes:
+def head(interface: Interface, index: int, now: float, versions: Versions, gaps: Sequence[IndexGap] = ()) -> bytes:
     facts = {**written_description(interface), "index": index, "time": round(now * 1e6), **versions.head()}
     if enums := enums_of(interface):
         facts["enums"] = enums
+    if gaps:
+        facts["index_gaps"] = gaps
     return row(msgpack.encode([_MAGIC, interface.format, facts]))
 
 
@@ -102,7 +105,7 @@ async def snapshot_of(
     """
     changes: dict[str, str] = {}
     read_back = ReadBack(interface, "strict" if versions.strict else "lenient", changes)
-    chunks = await captured(read_back, state, moment.index, moment.now, versions)
+    chunks = await captured(read_back, state, moment.index, moment.now, versions, moment._index_gaps)
 
     async def with_warnings() -> AsyncIterator[bytes]:
         async for chunk in chunks:
@@ -113,11 +116,13 @@ async def snapshot_of(
     return chunks if versions.strict else with_warnings()
 
 
-async def captured(read_back: ReadBack, state: Any, index: int, now: float, versions: Versions) -> AsyncIterator[bytes]:
+async def captured(
+    read_back: ReadBack, state: Any, index: int, now: float, versions: Versions, gaps: Sequence[IndexGap] = ()
+) -> AsyncIterator[bytes]:
     """Captures the state. Commands may resume once this returns; the iterator does the remaining work."""
     interface, pacer = read_back.interface, Pacer()
     started = time.monotonic()
-    jobs: deque[Job] = deque([(head(interface, index, now, versions),)])
+    jobs: deque[Job] = deque([(head(interface, index, now, versions, gaps),)])
     for field in interface.fields.values():
         for job in without_collections(capture(read_back, field, state)):
             jobs.append(job)

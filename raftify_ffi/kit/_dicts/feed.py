@@ -25,7 +25,7 @@ PAGE_KEYS: Final = 2000
 
 
 class BeginAgain(RaftError):
-    """The requested changes of a dict are no longer retained, or a repair has replaced the state.
+    """The requested changes of a dict are no longer retained, a restore has undone some, or a repair has replaced the state.
 
     Read the dict with `contents()`, and resume with `changes(since=contents.version)`.
     """

@@ -137,6 +137,13 @@ def changes_after(
     return Changes(found, complete_to)
 
 
+def newest_up_to(changes: dict[int, Change], oldest: int, limit: float) -> int:
+    """Returns the highest version up to `limit` of the changes of all dicts, or 0."""
+    numbers = range(oldest, oldest + len(changes))
+    count = bisect_right(numbers, limit, key=lambda number: changes[number].version)
+    return changes[numbers[count - 1]].version if count else 0
+
+
 def newest_after(changes: dict[int, Change], name: str, prefix: str, checkpoint: int) -> int:
     """Returns the version of the newest change of a dict's keys with this prefix, or `checkpoint` if that is later."""
     for change in reversed(changes.values()):

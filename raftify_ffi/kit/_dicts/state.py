@@ -26,7 +26,7 @@ from ..._capacity.eviction import Evictable
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.api.classes import Moment, wrong_call
+from ..._replicated.api.classes import RUNNING, Moment, wrong_call
 from ..._replicated.api.parts import (
     Added,
     Derived,
@@ -519,10 +519,34 @@ class Dicts(Timed):
                 ),
                 code="begin_again",
             )
-        complete_to = max(version, self.raft.index, self._last_version)
+        if RUNNING.asks:
+            self._check_not_undone(name, version)
+            # Only the version of a change can be told from an undone one later. `_last_version` may be of an empty write.
+            last_version = self._newest_known_change(name, math.inf)
+        else:  # a command of the application, whose result must be the same on every node and release
+            last_version = self._last_version
+
+        complete_to = max(version, self.raft.index, last_version)
         if newest <= version:
             return Changes([], complete_to)
         return history.changes_after(self.changes, self.oldest, name, prefix, version, complete_to)
+
+    def _check_not_undone(self, name: str, version: int) -> None:
+        """Raises `Refused` if the version is of a write that a restore or a recovery has undone."""
+        for gap in self.raft._index_gaps:
+            # Versions can run ahead of the log index, so the last changes that were kept may be inside the gap too.
+            if gap.after < version <= gap.until and version > self._newest_known_change(name, gap.until):
+                raise Refused(
+                    f"the cluster was restored to a state before version {version}, so changes to the dict "
+                    f"{name[:QUOTED_CHARS]!r} may have been undone; read the dict again, then resume",
+                    code="begin_again",
+                )
+
+    def _newest_known_change(self, name: str, limit: float) -> int:
+        """Returns the highest version up to `limit` of a change that is retained, or that a reader of this dict may have."""
+        retained = history.newest_up_to(self.changes, self.oldest, limit)
+        known = (retained, self.gone, self._checkpoint_version, *self.versions.get(name, ()))
+        return max((version for version in known if version <= limit), default=0)
 
     @query
     def newest(self, name: str) -> int:
