@@ -15,7 +15,7 @@ from .._ffi.timeouts import DEFAULT
 from .._replicated.api.nodes import Machine
 from .._replicated.formats import NEWEST_FORMAT
 from .._util.cancel_scope import cancel_all
-from .alarm_clock import keep_time
+from .alarm_clock import AlarmClock
 from .changed_code import CodeWatch
 from .eviction import evict
 from .initial_state import propose_initial_state
@@ -23,22 +23,30 @@ from .leadership import Member
 from .node_caller import NodeCaller
 from .running import RunningNode
 from .size_monitor import monitor_size
+from .unreported_time import UnreportedTime
 
 #: The delay before a failed snapshot is retried, in seconds.
 _RETRY_DELAY_S: Final = 1.0
 
 
 async def run_maintenance(
-    raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine, code: CodeWatch | None
+    raft: Member,
+    caller: NodeCaller,
+    node: RunningNode,
+    machine: Machine,
+    code: CodeWatch | None,
+    unreported: UnreportedTime | None,
 ) -> None:
     """Runs the background work until the node stops."""
     machine.limits.on_quota_change = partial(_audit_quota, raft.node_id, node.status().last_index)
     spawn = node.tasks.spawn
     tasks = [
-        spawn("alarms", f"the alarm clock of {node.name}", keep_time(raft, caller, machine, node.tasks)),
         spawn("size_monitor", f"the size monitor of {node.name}", monitor_size(node, machine.size)),
         spawn("eviction", f"the eviction of {node.name}", evict(raft, caller, machine, node.tasks)),
     ]
+    if unreported is not None:
+        clock = AlarmClock(raft, caller, machine, node.tasks, unreported, caller.caught_up)
+        tasks.append(spawn("alarms", f"the alarm clock of {node.name}", clock.run()))
     if code is not None:
         tasks.append(spawn("code_comparison", f"the code comparison of {node.name}", code.watch()))
     try:

@@ -375,7 +375,9 @@ class Raft(Generic[S]):
         node = lifecycle.node
         tasks = []
         if self._machine is not None:
-            work = run_maintenance(self, self._caller, node, self._machine, lifecycle.host.code)
+            work = run_maintenance(
+                self, self._caller, node, self._machine, lifecycle.host.code, lifecycle.host.unreported
+            )
             tasks.append(node.spawn("maintenance", "the maintenance", work))
         if self.config.replace_lost_voters is not None:
             work = replace_lost_voters(node, self.members, self._caller.tls, self.config.replace_lost_voters)

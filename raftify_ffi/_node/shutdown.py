@@ -214,6 +214,8 @@ class Shutdown:
                 self._snapshot_task.cancel()
                 await asyncio.wait([self._snapshot_task])
             self._record_last_command(applier)
+            if self._host.contact is not None and not self._is_released:
+                await self._host.contact.save(max(self._grace, _URGENT_CLOSE_S))
             await in_thread(native.free)
         except asyncio.CancelledError:
             # The event loop is shutting down, so do the rest without awaiting.

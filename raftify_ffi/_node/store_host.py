@@ -40,12 +40,14 @@ from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
 from .._util.threads import in_thread
 from .changed_code import CodeWatch, open_code_watch
+from .leader_contact import LeaderContact
 from .readiness import watch_readiness
 from .rebuild import Rebuild
 from .replay_check import ReplayCheck
 from .running import RunningNode
 from .store_reports import StoreReports
 from .switch_check import check_until_switch
+from .unreported_time import UnreportedTime
 
 #: The library format of a store that declares none.
 _FIRST_FORMAT: Final = 1
@@ -75,6 +77,9 @@ class StoreHost:
         self.machine = machine
         self.code: CodeWatch | None = None
         self.replay: ReplayCheck | None = None
+        #: The time for the alarms, if the class sets any.
+        self.contact: LeaderContact | None = None
+        self.unreported: UnreportedTime | None = None
         #: Set if startup has emptied a diverged store.
         self._rebuild: Rebuild | None = None
 
@@ -146,6 +151,10 @@ class StoreHost:
         if self.replay is not None:
             self.replay.begin(status.snapshot_index)
 
+        if self.machine is not None and any(self.machine.timed.values()) and node.directory is not None:
+            self.contact = LeaderContact(node, self.machine, Path(node.directory))
+            self.unreported = self.contact.unreported
+
         applier = Applier(
             native,
             node.log,
@@ -154,7 +163,7 @@ class StoreHost:
             node.bridge.waiters,
             held_index=status.held_index,
             tick_interval=self._config.tick_interval,
-            on_progress=node.progress.set,
+            on_progress=node.progress.set if self.unreported is None else self._on_progress,
             durations=node.measures.apply,
             spans=self._spans,
             tasks=node.tasks,
@@ -171,6 +180,11 @@ class StoreHost:
             self.machine.activation.activated_hash = partial(_activated_hash, native)
         self._queries = Queries(native, self.store.query, applier, node.log)
         return applier
+
+    def _on_progress(self) -> None:
+        assert self.unreported is not None
+        self.unreported.notice_reports()
+        self._node.progress.set()
 
     def start_checks(self) -> None:
         """Starts the tasks that find out when the store has caught up, and when it is ready for the switch."""

@@ -3,6 +3,7 @@
 A command cannot read a clock, because each node would see a different time. Instead, the leader proposes a command
 that reports the elapsed time (`_node/alarm_clock.py`). It does so only while an alarm is set, and uses only its
 monotonic clock. So a clock that is set ahead never fires an alarm early, and time without a leader does not count.
+A leader's first report includes the time since its predecessor's last one (`_node/unreported_time.py`).
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Alarms(Replicated):
 
     _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh", "times")
 
-    #: The total elapsed seconds, and the leader's last time report: its term, and the seconds since it became leader.
+    #: The total elapsed seconds, and the leader's last time report: its term, and the seconds counted in that term.
     passed: float
     term: int
     told: float
@@ -127,7 +128,7 @@ class Alarms(Replicated):
             self._due.pop(_due_key(time, name))
 
     def pass_time(self, term: int, at: float, seen: int) -> None:
-        """Applies the leader's time report. When the leader read its clock, it had been leading for `at` seconds and
+        """Applies the leader's time report. When the leader read its clock, it had counted `at` seconds in its term and
         had applied commands up to index `seen`.
         """
         if term != self.raft._term:
@@ -215,7 +216,8 @@ class Timed(Replicated):
     calls `on_alarm`.
 
     An alarm never fires early. It can be late by up to a tenth of its duration, plus any time without a leader, plus
-    the latency of one command. Each leader change can add 10 seconds, or a tenth of the remaining time.
+    the latency of one command. Time counts across leader changes and planned restarts. If all nodes crash, they lose
+    up to 10 seconds, or a tenth of the remaining time, and at most ten minutes.
 
     Example:
         ```python

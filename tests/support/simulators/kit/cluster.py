@@ -21,8 +21,9 @@ from raftify_ffi._model.call_format import split_headroom
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.task_reports import TaskReports
-from raftify_ffi._node.alarm_clock import keep_time
+from raftify_ffi._node.alarm_clock import AlarmClock
 from raftify_ffi._node.eviction import evict
+from raftify_ffi._node.unreported_time import UnreportedTime
 from raftify_ffi._replicated.definition.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.machine.machine import Machine
@@ -85,8 +86,13 @@ class Node(Process):
         self.machine.repair_index = lambda: cluster.repair_index
         self.elected = asyncio.Event()
         self.leading: list[CancelScope] = []
-        self.spawn(keep_time(self, SimulatedCaller(self.link), self.machine, TaskReports()))
+        self.unreported = UnreportedTime(self.machine)
+        caller = SimulatedCaller(self.link)
+        self.spawn(AlarmClock(self, caller, self.machine, TaskReports(), self.unreported, self._catch_up).run())
         self.spawn(evict(self, SimulatedCaller(self.link), self.machine, TaskReports()))
+
+    async def _catch_up(self) -> None:
+        """Every replica applies each entry immediately. `test_unreported_time.py` has replicas that lag."""
 
     def is_finished(self) -> bool:
         return self.cluster.is_finished
@@ -159,6 +165,8 @@ class Cluster:
 
     def depose(self) -> None:
         leader, self.leader = self.leader, None
+        for node in self.nodes:
+            node.unreported.pause(0.0)
         self._wake_waiting()
         for scope in leader.leading if leader is not None else ():
             if self.random.random() < 0.7:
@@ -171,6 +179,8 @@ class Cluster:
             self.term += 1
             self.leader = self.random.choice(self.nodes)
             self.leader.elected.set()
+            for node in self.nodes:
+                node.unreported.resume()
 
     def upgrade(self) -> None:
         self.format = self.nodes[0].machine.requested_format
@@ -246,6 +256,7 @@ class Cluster:
                 outcomes.append(node.machine.apply(data, applied))
             except Refused as refusal:
                 outcomes.append(refusal.told(self.index))
+            node.unreported.notice_reports()
         outcome = outcomes[0]
         assert repr(outcome) == repr(outcomes[1]), f"the replicas differ: {outcomes}"
         part, name, arguments = decode(data)
