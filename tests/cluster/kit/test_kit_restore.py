@@ -107,9 +107,10 @@ async def test_a_feed_that_starts_after_a_restore_is_not_interrupted(tmp_path: P
 
     rebuild(tmp_path / "backup", tmp_path / "new", {1: addr})
     async with prices_in(tmp_path / "new", addr) as (_, prices):
-        version = (await prices.contents("t")).version
-        await prices.set("tea", 3)
-        assert await next_key(prices, version) == "tea"
+        changes = prices.changes(since=0, prefix="cake 99")
+        assert (await anext(changes)).value == 4
+        await prices.set("cake 99", 5)
+        assert (await anext(changes)).value == 5
 
 
 async def test_every_member_knows_the_undone_versions_and_a_stale_one_invents_none(tmp_path: Path) -> None:
