@@ -125,8 +125,8 @@ impl Shell {
                 let members = vec![Member { id: input.arbitrary()?, ..Member::default() }; input.int_in_range(0..=2)?];
                 let _ = core.receive_hello(&hello);
                 let verdict = input.int_in_range(0..=7)?;
-                let _ = core
-                    .receive_welcome(from, &Welcome { verdict, reason: String::new(), hello: Some(hello), members });
+                let _ =
+                    core.receive_welcome(from, &Welcome { verdict, hello: Some(hello), members, ..Welcome::default() });
             }
             8 => core.receive_forward(from, forward(input, core)?),
             9 => {
@@ -321,6 +321,7 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         enforce_state_quota: false,
         state_quota: 0,
         code: String::new(),
+        left_behind: Default::default(),
     })
 }
 

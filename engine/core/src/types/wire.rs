@@ -5,6 +5,8 @@
 //! Streams between peers carry [`Frame`]s. A stream starts with a handshake, and nothing else is accepted
 //! until its [`Hello`] is answered by a [`Welcome`].
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::types::cluster::Member;
@@ -114,6 +116,9 @@ pub struct Hello {
     /// Whether a `MemberReport` follows the handshake (S41, graceful stop). 0.6.0 sends one without saying so.
     #[prost(bool, tag = "51")]
     pub sends_reports: bool,
+    /// The members' former addresses, which a node that joins must not dial either (S60, running copies).
+    #[prost(btree_map = "uint64, string", tag = "60")]
+    pub left_behind: BTreeMap<u64, String>,
 }
 
 /// The kinds of streams between two nodes. Each has its own connection, to avoid head-of-line blocking (S18,
@@ -148,6 +153,8 @@ pub enum Verdict {
     WentBack = 7,
     /// The committed entries of the two nodes conflict. Returned only to nodes that send their history.
     Parted = 8,
+    /// The sender's directory is a copy, and its original is running (S60, running copies).
+    Copy = 9,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -162,6 +169,9 @@ pub struct Welcome {
     /// dials any that its own log lacks.
     #[prost(message, repeated, tag = "4")]
     pub members: Vec<Member>,
+    /// With [`Verdict::Copy`], the address at which the original has answered.
+    #[prost(string, tag = "5")]
+    pub original_addr: String,
 }
 
 /// A batch on a stream between peers. Its checksum is in the envelope around every message
