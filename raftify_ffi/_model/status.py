@@ -37,6 +37,7 @@ class Role(str, enum.Enum):
 class PeerStatus:
     """This node's view of another member."""
 
+    #: It is empty if this node has moved, and has no address that it would use for the member.
     addr: str
     #: The highest index known to be in the member's log. None unless this node is the leader.
     match_index: int | None = None

@@ -164,7 +164,7 @@ class RaftNode:
     async def get_peers(self) -> Peers:
         """Returns all members with their addresses, including this node if it is one."""
         status = self._raft.status
-        peers = {node_id: peer.addr for node_id, peer in status.peers.items()}
+        peers = {node_id: peer.addr for node_id, peer in status.peers.items() if peer.addr}
         if status.node_id in (*status.voters, *status.learners):
             peers[status.node_id] = status.addr
         return Peers(dict(sorted(peers.items())))

@@ -76,6 +76,7 @@ pub use crate::core::Core;
 pub use crate::disk::Disk;
 pub use crate::log_cache::entry_slice::{Append, EntrySlice};
 pub use crate::peers::bootstrap::{founder_is_fresh, founding_digest};
+pub use crate::peers::copies::{Probe, Screening};
 pub use crate::requests::leader_transfer::BeforeClose;
 pub use crate::result_digest::notes::{noted_applied, MAX_NOTES};
 pub use crate::rng::Rng;

@@ -153,6 +153,10 @@ impl World {
             }
             Err(error) => panic!("VIOLATION: node {id} cannot start from its own disk: {error}"),
         };
+        if let Some(probe) = core.own_probe() {
+            // The simulator never runs a directory twice.
+            core.probed(&probe, None);
+        }
         host.disk.size = self.profile.disk_size;
         if let Some(usage) = host.disk.usage(self.now) {
             core.disk.measured(usage);

@@ -7,6 +7,8 @@
 //! entire value for small records. So it can be verified before the format number is trusted, and a record stored
 //! under the wrong key is detected as corrupt. An entry's payload has its own CRC in the header.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use raft::eraftpb::HardState;
 
@@ -163,6 +165,8 @@ struct IdentityBody {
     backoff: Option<BackoffLevels>,
     #[prost(message, optional, tag = "10")]
     releases: Option<ReleaseRecord>,
+    #[prost(btree_map = "uint64, string", tag = "11")]
+    left_behind: BTreeMap<u64, String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -341,6 +345,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
         incarnation: identity.incarnation.map(Uid::to_bytes).unwrap_or_default(),
         starts: identity.past.starts.clone(),
         went_back: identity.past.went_back.clone(),
+        left_behind: identity.past.left_behind.clone(),
         archive_position: identity.archive_position,
         backoff: Some(identity.backoff).filter(|levels| levels.revision > 0),
         releases: Some(identity.releases.clone()).filter(|record| !record.order.is_empty()),
@@ -357,7 +362,7 @@ pub(crate) fn decode_identity(value: &[u8]) -> Result<Identity, Fault> {
     if incarnation.is_none() && !body.incarnation.is_empty() {
         return damaged("the identity's incarnation is not 16 bytes");
     }
-    let past = Past { starts: body.starts, went_back: body.went_back };
+    let past = Past { starts: body.starts, went_back: body.went_back, left_behind: body.left_behind };
     let backoff = body.backoff.unwrap_or_default();
     let releases = body.releases.unwrap_or_default();
     let IdentityBody { node_id, digest, cluster_id, archive_position, .. } = body;
@@ -576,7 +581,11 @@ mod tests {
             digest: 9,
             cluster_id: "blue".into(),
             incarnation: Some(Uid(5)),
-            past: Past { starts: vec![3, u64::MAX], went_back: "told by node 2".into() },
+            past: Past {
+                starts: vec![3, u64::MAX],
+                went_back: "told by node 2".into(),
+                left_behind: BTreeMap::from([(2, "old:2".into())]),
+            },
             archive_position: 12,
             backoff: BackoffLevels { revision: 5, speed: 2, priority: 1, last_cause: 2, last_delay_ms: 80 },
             releases: ReleaseRecord { order: vec![4, 7], state_release: 7, ..ReleaseRecord::default() },

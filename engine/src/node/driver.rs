@@ -96,6 +96,8 @@ struct Driver {
     /// Handshakes from nodes whose latest start is not yet in the log. They are answered once a roll call records
     /// it (S21, older copies).
     uncalled: Vec<(Hello, oneshot::Sender<Welcome>)>,
+    /// Handshakes in either direction that wait for a probe (S60, running copies).
+    unscreened: Vec<Incoming>,
     /// Peers whose certificate this node rejects, or which reject this node's, with the reason.
     distrust: BTreeMap<NodeId, String>,
     tls: Option<Arc<Tls>>,
@@ -260,6 +262,7 @@ impl Driver {
             joins: HashMap::new(),
             lanes: BTreeMap::new(),
             uncalled: Vec::new(),
+            unscreened: Vec::new(),
             distrust: BTreeMap::new(),
             tls: opened.tls,
             lock: opened.lock,
@@ -306,6 +309,9 @@ impl Driver {
         }
         for state in opened.replaced_states {
             driver.core.report_replaced_state(state);
+        }
+        if let Some(probe) = driver.core.own_probe() {
+            driver.transport.probe(probe);
         }
         driver.turn(|_| {});
         Ok((driver, inbox_receiver, incoming))

@@ -74,11 +74,12 @@ use tokio::task::JoinHandle;
 
 use crate::address;
 use crate::cluster::NodeId;
+use crate::core::Probe;
 use crate::error::Result;
 use crate::sys::locks::lock;
 use crate::wire::{Hello, SnapshotHeader};
 use peer::dial::{self, Local, Slot, Target};
-use peer::snapshot;
+use peer::{probe, snapshot};
 use server::bind::{self, Bound};
 use server::{certificate_watch, listen};
 use state::shared::TransportShared;
@@ -212,6 +213,19 @@ impl Transport {
         if let Some(peer) = self.peers.get(&peer) {
             peer.target.send_modify(|target| target.dial = target.dial.wrapping_add(1));
         }
+    }
+
+    /// Asks who answers at the probe's address. [`Incoming::Probed`] reports the result, unless the node stops first.
+    pub fn probe(&self, probe: Probe) {
+        let shared = Arc::clone(&self.local.shared);
+        tokio::spawn(async move {
+            let mut stop = shared.stop.clone();
+            let answer = tokio::select! {
+                answer = probe::identify(&shared, &probe.addr) => answer,
+                _ = stop.wait_for(|stop| *stop) => return,
+            };
+            let _ = shared.incoming.send(Incoming::Probed { probe, answer });
+        });
     }
 
     /// Queues as many items as fit on a peer's lane, in order. Returns the rest, in order, if the lane is full or

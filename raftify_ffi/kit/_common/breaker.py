@@ -163,7 +163,7 @@ class CircuitBreaker:
             self._addrs = ()
         else:
             members = [status.addr, *(peer.addr for peer in status.peers.values())]
-            self._addrs = tuple(dict.fromkeys([*self._caller.addrs, *members]))
+            self._addrs = tuple(dict.fromkeys([*self._caller.addrs, *filter(None, members)]))
 
 
 def _is_outage(error: BaseException) -> bool:

@@ -132,6 +132,35 @@ def test_the_counter_keeps_counting_after_its_leader_is_killed(workspace: Worksp
     assert not (workspace.directory / "logs").exists(), "the tutorial needs this directory for its own cluster"
 
 
+def test_the_counter_keeps_its_own_count_beside_a_running_copy_of_its_directories(workspace: Workspace) -> None:
+    save(workspace, "counter.py")
+    (workspace.directory / "staging").mkdir()
+    staging = workspace_in(workspace.directory / "staging")
+    # The copy counts in millions, so any of its writes would show in the original's count.
+    program = staging.adapt(text_of("save counter.py")).replace("Counter.add, 1)", "Counter.add, 1_000_000)")
+    (staging.directory / "counter.py").write_text(program)
+
+    def next_count(node: Process) -> int:
+        return int(node.wait_for_line(", leader ").split()[1].rstrip(","))
+
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(workspace.start(f"python counter.py {node_id}")) for node_id in "123"]
+        for node in nodes:
+            next_count(node)
+        workspace.wait_settled(1, 2, 3)
+        shutil.copytree(workspace.directory / "counter-data", staging.directory / "counter-data")
+        copies = [stack.enter_context(staging.start(f"python counter.py {node_id}")) for node_id in "123"]
+        assert all(next_count(copy) > 1_000_000 for copy in copies)
+        staging.wait_settled(1, 2, 3)
+
+        workspace.wait_settled(1, 2, 3)
+        newest = max(int(count) for node in nodes for count in re.findall(r"count (\d+)", node.text()))
+        for node in nodes:
+            while (count := next_count(node)) <= newest:
+                pass
+            assert count < 1_000_000
+
+
 def test_the_counter_reports_a_lost_majority_and_resumes(workspace: Workspace) -> None:
     program = workspace.adapt(text_of("save counter.py")).replace("request_timeout=60", "request_timeout=3")
     (workspace.directory / "counter.py").write_text(program)

@@ -22,6 +22,7 @@ impl Core {
         let before = std::mem::replace(&mut self.local.cluster, Arc::new(cluster));
         self.local.cluster_history.push_back((index, Arc::clone(&self.local.cluster)));
         self.own_address.changed(index, self.local.id, &self.local.addr, &self.local.cluster);
+        self.leave_replayed_addresses(index);
         self.writes.cluster_changed();
         let members_changed = before.members() != self.local.cluster.members();
         if members_changed
@@ -32,7 +33,7 @@ impl Core {
                 index,
                 voters: self.local.cluster.voters.clone(),
                 learners: self.local.cluster.learners.clone(),
-                addresses: self.local.cluster.members().iter().map(|m| (m.id, m.addr.clone())).collect(),
+                addresses: self.published_addrs(),
             });
         }
         let gone: Vec<NodeId> = before.member_ids().filter(|id| self.local.cluster.is_removed(*id)).collect();

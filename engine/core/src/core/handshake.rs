@@ -47,6 +47,7 @@ impl Core {
             awaits_admission: true,
             sends_reports: true,
             release: RELEASE.to_owned(),
+            left_behind: self.local.identity.past.left_behind.clone(),
         }
     }
 
@@ -106,6 +107,9 @@ impl Core {
     /// Responds to the `Hello` of a peer that dialled this node. The response says whether the peer may send
     /// messages.
     pub fn receive_hello(&mut self, hello: &Hello) -> Welcome {
+        if let Some(refusal) = self.refusal_of_copy(hello) {
+            return refusal;
+        }
         if let Some(place) = place_of(&self.local, hello) {
             self.peers.meet(&self.local, &mut self.consensus, &mut self.out, place, hello);
         }
@@ -117,6 +121,7 @@ impl Core {
             other => other,
         };
         if matches!(verdict, Verdict::Accepted | Verdict::Later) {
+            self.review_left_behind(hello);
             self.peers.remember_peer(&self.local, &self.consensus, &mut self.out, hello);
             self.roll_calls.schedule_check();
         } else if !matches!(verdict, Verdict::WrongNode) && !self.peers.is_known_rival(&self.local, hello.node_id) {
@@ -130,13 +135,14 @@ impl Core {
             // that its members stop instead of running alongside the recovered one.
             own.incarnation.clone_from(&hello.incarnation);
         }
-        Welcome { verdict: verdict as i32, reason, hello: Some(own), members }
+        Welcome { verdict: verdict as i32, reason, hello: Some(own), members, original_addr: String::new() }
     }
 
     /// Handles the response to this node's `Hello`. Returns whether this node may start sending.
     pub fn receive_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> bool {
         if let Some(hello) = &welcome.hello {
-            if is_somebody_elsewhere(&self.local, peer, hello) {
+            let is_copy = self.peers.copies.original_of(hello.node_id, hello.start).is_some();
+            if is_copy || is_somebody_elsewhere(&self.local, peer, hello) {
                 return false;
             }
             self.peers.meet(&self.local, &mut self.consensus, &mut self.out, peer, hello);
@@ -158,6 +164,7 @@ impl Core {
                     self.peers.refuse_peer(&self.local, &mut self.out, peer, reason);
                     return false;
                 }
+                self.review_left_behind(hello);
                 self.peers.remember_peer(&self.local, &self.consensus, &mut self.out, hello);
                 self.roll_calls.schedule_check();
                 let may_send = theirs == Verdict::Accepted && ours == Verdict::Accepted;
@@ -171,6 +178,10 @@ impl Core {
                     let told = Some(welcome.reason.clone()).filter(|reason| !reason.is_empty());
                     self.note_removed(told.unwrap_or_else(|| was_removed(self.local.id)));
                 }
+                false
+            }
+            Ok(Verdict::Copy) => {
+                self.refused_as_copy(hello, &welcome.original_addr);
                 false
             }
             Ok(Verdict::WrongDirectory) if self.local.identity.incarnation.is_none() => {
@@ -203,14 +214,19 @@ impl Core {
              is possible without such members, start all members once with accept_older_copy, within a minute \
              of each other. Anything missing from the newest of their directories is lost.)"
         );
+        self.stop_for_good(text.clone());
+        text
+    }
+
+    /// Stops this node, and marks its directory so that later starts fail with the same message.
+    pub(super) fn stop_for_good(&mut self, text: String) {
         if self.local.failed.is_none() {
             self.local.identity.past.went_back.clone_from(&text);
             self.writes.extra().identity = Some(self.local.identity.clone());
             self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
         }
         let next = self.consensus.last_index().saturating_add(1);
-        self.fail(Error::unknown(ErrorCode::CorruptData, text.clone()).with_index(next));
-        text
+        self.fail(Error::unknown(ErrorCode::CorruptData, text).with_index(next));
     }
 
     /// Separates this node from a member whose committed entries conflict with ours: each log lacks entries

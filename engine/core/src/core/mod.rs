@@ -6,6 +6,7 @@ mod canary;
 mod closing;
 mod cluster;
 mod committed;
+mod copies;
 mod divergence;
 mod forward;
 mod graceful_stop;

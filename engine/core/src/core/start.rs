@@ -262,6 +262,7 @@ impl Core {
         if let Some(snapshot) = replayed {
             core.local.cluster_history.push_front((snapshot.index, Arc::new(snapshot.cluster)));
         }
+        core.plan_departure();
         core.peers.update_dialled_peers(&core.local, &mut core.out);
         core.program.check_support(&core.local, &core.pipeline, &mut core.requests, &mut core.out);
         core.checks.announce(&core.local, &mut core.out, &ClusterState::default(), log.cluster.index);

@@ -72,6 +72,14 @@ impl Core {
         }
     }
 
+    /// The members' addresses for clients and the application. It omits any that this node would not dial itself (S60,
+    /// running copies).
+    pub fn published_addrs(&self) -> BTreeMap<NodeId, String> {
+        let members = self.local.cluster.members().iter();
+        let addrs = members.map(|member| (member.id, self.peers.published_addr(&self.local, member)));
+        addrs.filter(|(_, addr)| !addr.is_empty()).collect()
+    }
+
     pub fn status(&self) -> Status {
         let leads = self.consensus.is_leader();
         let last = self.consensus.last_index();
@@ -86,15 +94,18 @@ impl Core {
                 let info = self.peers.info(m.id);
                 let connected = info.is_some_and(|s| s.connected);
                 let refused = self.peers.refusal(m.id).filter(|_| !connected).cloned();
-                let connection_error = self.connection_errors.get(&m.id).filter(|_| !connected && refused.is_none());
+                let connection_error = self.connection_errors.get(&m.id).cloned();
+                let connection_error = connection_error
+                    .or_else(|| self.peers.why_not_dialled(&self.local, m))
+                    .filter(|_| !connected && refused.is_none());
                 let status = PeerStatus {
-                    addr: m.addr.clone(),
+                    addr: self.peers.published_addr(&self.local, m),
                     match_index: matched,
                     lag: matched.map(|i| last.saturating_sub(i)),
                     connected,
                     last_seen: info.map(|s| self.local.now.saturating_sub(s.at) as f64 / 1e6),
                     refused,
-                    connection_error: connection_error.cloned(),
+                    connection_error,
                     release: info.map(|info| info.release.clone()).filter(|release| !release.is_empty()),
                 };
                 (m.id, status)

@@ -1,10 +1,14 @@
 //! Peers: their identities, their handshakes, and which of them this node listens to (S11, cluster bootstrap).
 
 pub(super) mod bootstrap;
+pub(super) mod copies;
+#[cfg(test)]
+mod copies_tests;
 pub(crate) mod handshake;
 #[cfg(test)]
 pub(crate) mod handshake_tests;
 pub(super) mod languages;
+pub(super) mod left_behind;
 pub(super) mod older_copies;
 mod reports;
 pub(super) mod rivals;

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message as _;
 
+use super::copies::Copies;
+use super::left_behind::not_dialled;
 use super::reports::Reports;
 use crate::actions::Actions;
 use crate::clock::Micros;
@@ -135,6 +137,11 @@ pub(crate) struct PeerTable {
     /// The members whose committed entries conflict with ours (S21, older copies).
     pub(super) parted: BTreeSet<NodeId>,
     pub(super) reports: Reports,
+    pub(crate) copies: Copies,
+    /// This node's former address, until a probe has found no original there (S60, running copies).
+    pub(crate) own_probe: Option<String>,
+    /// The last index of the log, if this start has left the recorded addresses behind. Otherwise 0.
+    pub(crate) departed_at: u64,
 }
 
 impl PeerTable {
@@ -206,7 +213,7 @@ impl PeerTable {
 
     /// Learns from a `Welcome` about the members that this node's log lacks. Otherwise, a node would wait forever
     /// if all its known peers are gone (seed 1007296), or if it has moved and does not know the leader (seed
-    /// 1798353238).
+    /// 1798353238). The same goes for a member whose recorded address this node has left behind.
     ///
     /// The peer's addresses may be stale. So a connected member keeps its address, and any other member
     /// that has sent a handshake must repeat it, which corrects its address (found by seed 166434615).
@@ -215,7 +222,11 @@ impl PeerTable {
         let mut news = false;
         let own = local.id;
         for member in members.iter().filter(|m| ours && m.id != 0 && m.id != own && !m.addr.is_empty()) {
-            if local.cluster.member(member.id).is_none() && !local.cluster.is_removed(member.id) {
+            let lacks_addr = local.cluster.member(member.id).is_none_or(|known| {
+                let has_greeted = self.infos.contains_key(&member.id);
+                self.is_withheld(local, known) && !has_greeted && self.addr_of(local, member.id) != member.addr
+            });
+            if lacks_addr && !local.cluster.is_removed(member.id) {
                 let info = self.infos.get(&member.id);
                 let (greeted, connected) = (info.is_some(), info.is_some_and(|info| info.connected));
                 if connected || self.learned_addrs.get(&member.id) == Some(&member.addr) {
@@ -295,7 +306,8 @@ impl PeerTable {
         };
         self.infos.insert(hello.node_id, info);
         if local.is_of_our_cluster(hello) && !hello.addr.is_empty() {
-            let recorded = local.cluster.member(hello.node_id).map(|m| m.addr.as_str());
+            let member = local.cluster.member(hello.node_id).filter(|m| !self.is_withheld(local, m));
+            let recorded = member.map(|m| m.addr.as_str());
             let known = self.learned_addrs.get(&hello.node_id).map(String::as_str).or(recorded);
             if known != Some(hello.addr.as_str()) {
                 self.learned_addrs.insert(hello.node_id, hello.addr.clone());
@@ -407,8 +419,8 @@ impl PeerTable {
     /// Updates the peers to dial: the members, or the initial members as long as there are none, at
     /// the newest addresses known.
     pub(crate) fn update_dialled_peers(&self, local: &Local, out: &mut Actions) {
-        let mut peers: BTreeMap<NodeId, String> =
-            local.cluster.members().iter().filter(|m| !m.addr.is_empty()).map(|m| (m.id, m.addr.clone())).collect();
+        let addrs = local.cluster.member_ids().map(|id| (id, self.addr_of(local, id)));
+        let mut peers: BTreeMap<NodeId, String> = addrs.filter(|(_, addr)| !addr.is_empty()).collect();
         if local.cluster.members().is_empty() {
             peers = local.initial.clone();
         }
@@ -438,8 +450,33 @@ impl PeerTable {
         if id == local.id {
             return local.addr.clone();
         }
-        let said = self.learned_addrs.get(&id);
-        said.or_else(|| local.cluster.member(id).map(|m| &m.addr)).cloned().unwrap_or_default()
+        if self.own_probe.is_some() {
+            return String::new();
+        }
+        let configured = match local.cluster.member(id) {
+            Some(member) if self.is_withheld(local, member) => local.given.get(&id),
+            member => member.map(|m| &m.addr),
+        };
+        self.learned_addrs.get(&id).or(configured).cloned().unwrap_or_default()
+    }
+
+    /// Returns a member's address for clients: the recorded one, unless this node would not dial that. It may be empty.
+    pub(crate) fn published_addr(&self, local: &Local, member: &Member) -> String {
+        match self.is_withheld(local, member) {
+            true => self.addr_of(local, member.id),
+            false => member.addr.clone(),
+        }
+    }
+
+    /// Whether a recorded address may lead to the cluster that this node was copied from (S60, running copies).
+    fn is_withheld(&self, local: &Local, member: &Member) -> bool {
+        self.own_probe.is_some() || local.identity.past.left_behind.get(&member.id) == Some(&member.addr)
+    }
+
+    /// Explains why this node has no address for a member, if that is so.
+    pub(crate) fn why_not_dialled(&self, local: &Local, member: &Member) -> Option<String> {
+        let is_left_behind = self.own_probe.is_none() && self.is_withheld(local, member);
+        (is_left_behind && self.addr_of(local, member.id).is_empty()).then(|| not_dialled(member.id, &member.addr))
     }
 
     /// Returns the start number of a member that is connected and has been heard from recently.

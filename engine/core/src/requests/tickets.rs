@@ -6,17 +6,24 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
 use crate::requests::operation::Operation;
-use crate::types::cluster::NodeId;
+use crate::types::cluster::{Member, NodeId};
 use crate::types::request::{Reply, Ticket, Token};
 
 pub(crate) fn ticket(local: &Local, consensus: &Consensus, peers: &PeerTable, id: NodeId, addr: String) -> Ticket {
     let (leader_id, leader_addr) = peers.leader_hint(local, consensus).unwrap_or((local.id, local.addr.clone()));
+    let addr_of = |member: &Member| match peers.addr_of(local, member.id) {
+        // The caller finds its own member by this address, even if this node has left it behind.
+        known if known.is_empty() && member.addr == addr => addr.clone(),
+        known => known,
+    };
+    let addrs = local.cluster.members().iter().map(|member| (member.id, addr_of(member)));
+    let members = addrs.filter(|(_, addr)| !addr.is_empty()).collect();
     Ticket {
         reserved_id: id,
         raft_addr: addr,
         leader_id,
         leader_addr,
-        peers: local.cluster.members().iter().map(|m| (m.id, peers.addr_of(local, m.id))).collect(),
+        peers: members,
         incarnation: local.cluster.incarnation().map(|i| i.to_string()).unwrap_or_default(),
     }
 }

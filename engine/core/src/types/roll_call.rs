@@ -11,6 +11,8 @@
 //! This module defines the records, and the two comparisons of the histories that nodes exchange in
 //! handshakes. `crate::peers::roll_calls` decides when to make a roll call, and acts on the comparisons.
 
+use std::collections::BTreeMap;
+
 use crate::types::ids::NodeId;
 
 /// The maximum number of starts that a directory remembers. A crash loop adds one per restart, and may run
@@ -26,8 +28,10 @@ pub type Position = (u64, u64);
 pub struct Past {
     /// The latest start numbers, oldest first. Empty in a directory from a release that kept none.
     pub starts: Vec<u64>,
-    /// Why this directory is known to have been rolled back; empty if it is not.
+    /// Why this directory is known to have been rolled back, or to be a copy of a running one; empty if it is not.
     pub went_back: String,
+    /// The members' addresses from before they moved together, including this node's own (S60, running copies).
+    pub left_behind: BTreeMap<NodeId, String>,
 }
 
 impl Past {

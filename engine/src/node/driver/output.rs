@@ -145,7 +145,7 @@ impl Driver {
             return error;
         }
         let leader = self.core.status().leader_id.filter(|id| *id != self.options.node_id);
-        let known = leader.and_then(|id| Some((id, self.core.cluster().member(id)?.addr.clone())));
+        let known = leader.and_then(|id| Some((id, self.core.published_addrs().remove(&id)?)));
         let code = if error.committed == Committed::No { ErrorCode::NotLeader } else { ErrorCode::LeadershipLost };
         Error { code, leader: known, ..error }
     }
@@ -196,16 +196,16 @@ impl Driver {
     }
 
     fn members_for_clients(&self, status: &Status) -> MembersWire {
-        let members = self.core.cluster().members();
+        let addrs = self.core.published_addrs();
         let leads = status.leader_id == Some(self.options.node_id);
-        let leader = members.iter().find(|member| !leads && status.leader_id == Some(member.id));
+        let leader = status.leader_id.filter(|_| !leads).and_then(|id| addrs.get(&id));
         let config = &self.options.config;
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         MembersWire {
-            addrs: members.iter().map(|member| member.addr.clone()).collect(),
+            addrs: addrs.values().cloned().collect(),
             term: status.term,
             leads,
-            leader: leader.map(|member| member.addr.clone()).unwrap_or_default(),
+            leader: leader.cloned().unwrap_or_default(),
             cluster: self.core.incarnation().map(Uid::to_bytes).unwrap_or_default(),
             paused: self.pause.is_announced(),
             blocked: self.is_program_blocked(),

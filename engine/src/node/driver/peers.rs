@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::{Driver, Feedback};
 use crate::cluster::{ClusterState, NodeId};
-use crate::core::{Append, EntrySlice, Outbound, PeerMessage, SnapshotSend};
+use crate::core::{Append, EntrySlice, Outbound, PeerMessage, Screening, SnapshotSend};
 use crate::error::{Error, ErrorCode};
 use crate::log::SnapshotMeta;
 use crate::node::chunks::ChunkJob;
@@ -66,8 +66,21 @@ pub(super) fn by_lane(messages: Vec<Outbound>) -> BTreeMap<(NodeId, Lane), Vec<O
     lanes
 }
 
+/// Whether the stream of a handshake is still open.
+fn is_awaited(handshake: &Incoming) -> bool {
+    match handshake {
+        Incoming::Hello { answer, .. } => !answer.is_closed(),
+        Incoming::Welcomed { answer, .. } => !answer.is_closed(),
+        _ => false,
+    }
+}
+
 impl Driver {
     pub(super) fn receive(&mut self, incoming: Incoming, permits: &mut Vec<Permit>) {
+        if self.awaits_probe(&incoming) {
+            self.unscreened.push(incoming);
+            return;
+        }
         match incoming {
             Incoming::Frame { from, items, bytes, permit, .. } => {
                 self.core.is_over_budget = permit.exceeds_total();
@@ -80,6 +93,13 @@ impl Driver {
             Incoming::Welcomed { peer, welcome, answer } => {
                 let go_on = self.core.receive_welcome(peer, &welcome);
                 let _ = answer.send(go_on);
+            }
+            Incoming::Probed { probe, answer } => {
+                self.core.probed(&probe, answer.as_ref());
+                self.status_due = true;
+                for handshake in std::mem::take(&mut self.unscreened).into_iter().filter(is_awaited) {
+                    self.receive(handshake, permits);
+                }
             }
             Incoming::Connected { peer, lane } => {
                 let lanes = self.lanes.entry(peer).or_default();
@@ -178,6 +198,23 @@ impl Driver {
                 self.waiters.insert(token, answer);
                 let timeout = self.timeout(timeout, self.default_timeout(&request));
                 self.core.submit_for(&client, token, request, timeout);
+            }
+        }
+    }
+
+    /// Whether this is a handshake that must wait for a probe. Starts the probe if necessary.
+    fn awaits_probe(&mut self, incoming: &Incoming) -> bool {
+        let (Incoming::Hello { hello, .. } | Incoming::Welcomed { welcome: Welcome { hello: Some(hello), .. }, .. }) =
+            incoming
+        else {
+            return false;
+        };
+        match self.core.screen(hello) {
+            Screening::Ready => false,
+            Screening::Wait => true,
+            Screening::Probe(probe) => {
+                self.transport.probe(probe);
+                true
             }
         }
     }

@@ -9,6 +9,7 @@ use super::outgoing::Outgoing;
 use super::unreachable::Unreachable;
 use crate::budget::{Account, FrameCharge};
 use crate::cluster::NodeId;
+use crate::core::Probe;
 use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
 use crate::tasks::TaskOutcome;
@@ -67,6 +68,11 @@ pub enum Incoming {
         peer: NodeId,
         welcome: Welcome,
         answer: oneshot::Sender<bool>,
+    },
+    /// A probe has ended. `answer` is the `Hello` of the node at its address, if one has responded.
+    Probed {
+        probe: Probe,
+        answer: Option<Hello>,
     },
     /// The lane is connected, and now accepts items.
     Connected {

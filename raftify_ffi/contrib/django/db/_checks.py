@@ -68,7 +68,8 @@ def _check(connection: Any) -> Iterator[checks.CheckMessage]:
         hint = "Start the nodes with `raftify_cli serve --sql`, or correct their addresses."
         yield checks.Warning(f"The cluster of {name} could not be checked: {error}", hint, id="raftify.W001")
         return
-    members = dict(sorted({status.node_id: status.addr, **{id: one.addr for id, one in status.peers.items()}}.items()))
+    peers = {id: peer.addr for id, peer in status.peers.items() if peer.addr}
+    members = dict(sorted({status.node_id: status.addr, **peers}.items()))
     with ThreadPoolExecutor() as pool:
         answers = list(pool.map(partial(_functions_of, cluster.tls), members.values()))
     needed, start = _needed_functions(), f"with `raftify_cli serve --sql --on-connect {ON_CONNECT}`"

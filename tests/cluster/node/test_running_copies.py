@@ -1,0 +1,209 @@
+"""Copies of a cluster's directories leave the original alone, and members that have really moved keep working."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftify_ffi import CorruptData, Raft, RaftError, RaftServiceClient
+from support.harness import free_addrs, quick_config, wait_settled
+from support.polling import TIMEOUT, until
+from support.state_machines.stores import KeyValue
+
+Node = Raft[KeyValue]
+
+
+def new_addrs(*ids: int) -> dict[int, str]:
+    return dict(zip(ids, free_addrs(len(ids)), strict=True))
+
+
+class Site:
+    """A cluster in the directory `live`, and the nodes that a test starts beside it."""
+
+    def __init__(self, root: Path, stack: AsyncExitStack) -> None:
+        self.root = root
+        self._stack = stack
+        self.addrs: dict[int, str] = {}
+        self.live: dict[int, Node] = {}
+
+    async def bootstrap(self, size: int = 3, **settings: Any) -> None:
+        self.addrs = new_addrs(*range(1, size + 1))
+        self.live = await self.start_all("live", self.addrs, **settings)
+        await self.live[1].propose(b"owner=production")
+        await wait_settled(list(self.live.values()))
+
+    def copy(self) -> None:
+        shutil.copytree(self.root / "live", self.root / "copy", ignore=shutil.ignore_patterns("lock"))
+
+    async def start(
+        self, folder: str, node_id: int, addr: str, peers: Mapping[int, str] | None, **settings: Any
+    ) -> Node:
+        config = quick_config(self.root / folder, shutdown_snapshot_timeout=0, **settings)
+        raft = Raft.build(node_id, addr, KeyValue(), config, None if peers is None else dict(peers))
+        self._stack.push_async_callback(_close, raft)
+        return await raft.__aenter__()
+
+    async def start_all(self, folder: str, peers: Mapping[int, str], *ids: int, **settings: Any) -> dict[int, Node]:
+        return {one: await self.start(folder, one, peers[one], peers, **settings) for one in ids or peers}
+
+    async def refused_copy(self, node_id: int, addr: str, peers: Mapping[int, str] | None, **settings: Any) -> str:
+        """Starts a copy, and returns the error with which it stops."""
+        with pytest.raises(CorruptData, match="raftify_cli snapshot restore") as stopped:
+            raft = await self.start("copy", node_id, addr, peers, **settings)
+            try:
+                await raft.wait()
+            finally:
+                await _close(raft)
+        return str(stopped.value)
+
+    async def wait_until_recorded(self, member: int, addr: str) -> None:
+        self.addrs[member] = addr
+        others = [raft for one, raft in self.live.items() if one != member]
+        await until(lambda: all(raft.status.peers[member].addr == addr for raft in others))
+
+    async def check_original(self) -> None:
+        await wait_settled(list(self.live.values()))
+        for raft in self.live.values():
+            assert await raft.propose(b"owner=production") == b"production"
+            assert all(peer.addr == self.addrs[one] for one, peer in raft.status.peers.items())
+
+
+async def _close(raft: Node) -> None:
+    with suppress(RaftError):
+        await raft.close()
+
+
+@pytest.fixture
+async def site(tmp_path: Path) -> AsyncIterator[Site]:
+    async with AsyncExitStack() as stack:
+        yield Site(tmp_path, stack)
+
+
+@pytest.mark.parametrize("peers", ["none", "original", pytest.param("mixed", marks=pytest.mark.deep)])
+async def test_a_copy_of_a_running_member_stops_and_stays_stopped(site: Site, peers: str) -> None:
+    await site.bootstrap()
+    site.copy()
+    new = new_addrs(1, 2, 3)
+    given = {"none": None, "original": {**site.addrs, 2: new[2]}, "mixed": {**new, 3: site.addrs[3]}}[peers]
+    assert site.addrs[2] in await site.refused_copy(2, new[2], given)
+    await site.check_original()
+
+    await site.live[2].close()
+    await site.refused_copy(2, new[2], given)
+
+    # The error's way to move the node.
+    shutil.rmtree(site.root / "copy")
+    shutil.copytree(site.root / "live" / "node-2", site.root / "copy" / "node-2")
+    site.live[2] = await site.start("copy", 2, new[2], given)
+    await site.wait_until_recorded(2, new[2])
+    await site.check_original()
+
+
+async def test_a_cloned_machine_that_announces_the_address_of_its_original_stops(site: Site) -> None:
+    await site.bootstrap(initial_learners=[3])
+    site.copy()
+    for node_id, listen_addr in new_addrs(1, 2, 3).items():
+        await site.refused_copy(node_id, site.addrs[node_id], site.addrs, listen_addr=listen_addr)
+    await site.check_original()
+
+
+async def test_a_copy_of_a_majority_runs_by_itself_through_restarts_and_growth(site: Site) -> None:
+    await site.bootstrap()
+    site.copy()
+    new = new_addrs(1, 2)
+    copies = await site.start_all("copy", new)
+    assert await copies[1].propose(b"owner=staging") == b"production"
+    await site.check_original()
+
+    # Node 3 is still recorded at its original's address, and no running original can expose the copies.
+    for raft in (*copies.values(), site.live[1], site.live[2]):
+        await raft.close()
+    copies = await site.start_all("copy", new)
+    (addr,) = free_addrs(1)
+    copies[4] = await site.start("copy", 4, addr, None)
+    await copies[1].wait_for(leader=True)
+    await copies[1].members.add(4, addr, learner=True)
+    for raft in copies.values():
+        assert await raft.read(lambda store: store.data) == {"owner": "staging"}
+        assert raft.status.peers[3].addr == ""
+
+    site.live |= await site.start_all("live", site.addrs, 1, 2)
+    await site.check_original()
+
+
+async def test_a_client_of_a_copy_without_a_majority_never_reaches_the_original(site: Site) -> None:
+    await site.bootstrap()
+    site.copy()
+    new = new_addrs(1, 2)
+    copy = await site.start("copy", 1, new[1], new)
+    async with RaftServiceClient.connect(copy.addr) as client:
+        status = await client.status(timeout=TIMEOUT)
+        assert {one: peer.addr for one, peer in status.peers.items()} == {2: new[2], 3: ""}
+        with pytest.raises(RaftError):
+            await client.propose(b"owner=staging", timeout=2)
+        # A client that has lost its node tries every address that it has learned.
+        await copy.close()
+        with pytest.raises(RaftError):
+            await client.propose(b"owner=staging", timeout=1)
+    await site.check_original()
+
+
+async def test_a_copy_of_a_single_node_runs_by_itself(site: Site) -> None:
+    await site.bootstrap(1)
+    site.copy()
+    copies = await site.start_all("copy", new_addrs(1))
+    assert await copies[1].propose(b"owner=staging") == b"production"
+    await site.check_original()
+
+
+@pytest.mark.deep
+async def test_a_copy_of_a_stopped_cluster_and_its_original_start_in_any_order(site: Site) -> None:
+    await site.bootstrap()
+    for raft in site.live.values():
+        await raft.close()
+    site.copy()
+    site.live = await site.start_all("live", site.addrs, 3)
+    copies = await site.start_all("copy", new_addrs(1, 2, 3))
+    assert await copies[1].propose(b"owner=staging") == b"production"
+    site.live |= await site.start_all("live", site.addrs, 1, 2)
+    await site.check_original()
+
+
+async def test_a_member_keeps_working_through_quick_restarts_moves_and_renames(site: Site) -> None:
+    await site.bootstrap()
+    member = next(one for one, raft in site.live.items() if raft.status.leader_id != one)
+    first, second, third, public, stale = free_addrs(5)
+    other = min(site.addrs.keys() - {member})
+    renamed = {one: addr.replace("127.0.0.1", "localhost") for one, addr in site.addrs.items()}
+    public = public.replace("127.0.0.1", "localhost")
+    starts: list[tuple[str, dict[int, str] | None, dict[str, Any]]] = [
+        (site.addrs[member], site.addrs, {}),
+        (renamed[member], renamed, {}),
+        (first, None, {}),
+        (second, {**site.addrs, member: second, other: stale}, {}),
+        (third, {other: renamed[other]}, {}),
+        (public, None, {"listen_addr": public.replace("localhost", "0.0.0.0")}),
+    ]
+    for addr, peers, settings in starts:
+        await site.live[member].close()
+        site.live[member] = await site.start("live", member, addr, peers, **settings)
+        await site.wait_until_recorded(member, addr)
+        assert await site.live[member].propose(b"owner=production") == b"production"
+    await site.check_original()
+
+
+@pytest.mark.deep
+async def test_a_moved_member_whose_peers_are_all_stale_works_once_its_address_is_updated(site: Site) -> None:
+    await site.bootstrap()
+    await site.live[3].close()
+    stale = new_addrs(1, 2, 3)
+    site.live |= await site.start_all("live", stale, 3)
+    await site.live[1].propose(b"owner=production")
+    await site.live[1].members.update_address(3, stale[3])
+    site.addrs[3] = stale[3]
+    await site.check_original()

@@ -1,0 +1,44 @@
+"""A node is copied and moved in a cluster that has members of 0.7.0, which make no probes."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from support.compat.older_releases import older_environment
+from support.harness import ProcessCluster, free_addrs, peer_list, serve
+from support.polling import TIMEOUT, eventually
+from support.running.child_environment import environment
+from support.running.processes import CLI, Process
+
+pytestmark = pytest.mark.deep
+
+
+@pytest.mark.parametrize("older", ["members", "copy"])
+def test_a_copy_is_refused_and_a_move_works_if_one_side_is_older(tmp_path: Path, older: str) -> None:
+    old, new = older_environment("4cbfbb0"), environment()
+    of_members, of_copy = (old, new) if older == "members" else (new, old)
+    with ProcessCluster(tmp_path, serve(environment=of_members)) as cluster:
+        node = cluster.followers()[0]
+        (addr,) = free_addrs(1)
+        peers = peer_list({**cluster.addrs, node.id: addr})
+        shutil.copytree(tmp_path / "logs", tmp_path / "copy" / "logs")
+        with Process([*CLI, "serve", "--id", str(node.id), "--peers", peers], tmp_path / "copy", of_copy) as copy:
+            copy.wait_for_output("raftify_cli snapshot restore")
+            if older == "members":
+                assert copy.wait(TIMEOUT) == 6
+            else:
+                # An older copy keeps trying, and must not take over while its original restarts.
+                for other in cluster.nodes:
+                    if other is not node:
+                        other.process.wait_for_output("a copy of the directory")
+                node.restart()
+            assert cluster.wait_settled().status().voters == (1, 2, 3)
+
+        node.stop()
+        node.addr = cluster.addrs[node.id] = addr
+        node.start(serve(environment=of_copy))
+        other = next(one for one in cluster.nodes if one is not node)
+        eventually("the move is recorded", lambda: other.status().peers[node.id].addr == addr)
