@@ -47,6 +47,7 @@ def test_every_block_is_run() -> None:
     assert named == {
         "while the nodes run",
         "after all nodes have ended",
+        "beside the running cluster",
         "after a majority was lost",
         "after the recovery",
     }
@@ -69,6 +70,21 @@ def test_a_backup_brings_back_the_data_of_its_moment(workspace: Workspace) -> No
     run(workspace, restore)
     with three_in(workspace) as nodes:
         assert "'colour': 'red'" in nodes[0].text()
+
+
+def test_a_staging_copy_has_the_data_and_leaves_the_original_alone(workspace: Workspace) -> None:
+    with three_in(workspace):
+        put(workspace, "colour", "red")
+        (commands,) = blocks("beside the running cluster")
+        run(workspace, commands)
+        program = (workspace.directory / "kv.py").read_text()
+        nodes = workspace.with_free_ports('NODES = {1: "127.0.0.1:7004"}')
+        program = re.sub("NODES = .*", nodes, program).replace("Config(", 'Config(log_dir="staging", ')
+        (workspace.directory / "staging_kv.py").write_text(program)
+        with workspace.start("python staging_kv.py 1") as staging:
+            staging.wait_for_line("'colour': 'red'")
+            run(workspace, f"raftify_cli call --timeout {TIMEOUT} 127.0.0.1:7004 put colour blue")
+            assert "red" in run(workspace, f"raftify_cli call --timeout {TIMEOUT} 127.0.0.1:7001 contents")
 
 
 def test_a_cluster_goes_on_after_two_of_three_killed_machines_are_lost_for_good(workspace: Workspace) -> None:
