@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -31,9 +31,9 @@ class Site:
         self.addrs: dict[int, str] = {}
         self.live: dict[int, Node] = {}
 
-    async def bootstrap(self, size: int = 3, **settings: Any) -> None:
+    async def bootstrap(self, size: int) -> None:
         self.addrs = new_addrs(*range(1, size + 1))
-        self.live = await self.start_all("live", self.addrs, **settings)
+        self.live = await self.start_all("live", self.addrs)
         await self.live[1].propose(b"owner=production")
         await wait_settled(list(self.live.values()))
 
@@ -48,8 +48,8 @@ class Site:
         self._stack.push_async_callback(_close, raft)
         return await raft.__aenter__()
 
-    async def start_all(self, folder: str, peers: Mapping[int, str], *ids: int, **settings: Any) -> dict[int, Node]:
-        return {one: await self.start(folder, one, peers[one], peers, **settings) for one in ids or peers}
+    async def start_all(self, folder: str, peers: Mapping[int, str], *ids: int) -> dict[int, Node]:
+        return {one: await self.start(folder, one, peers[one], peers) for one in ids or peers}
 
     async def refused_copy(self, node_id: int, addr: str, peers: Mapping[int, str] | None, **settings: Any) -> str:
         """Starts a copy, and returns the error with which it stops."""
@@ -78,132 +78,138 @@ async def _close(raft: Node) -> None:
         await raft.close()
 
 
-@pytest.fixture
-async def site(tmp_path: Path) -> AsyncIterator[Site]:
+@asynccontextmanager
+async def running_site(root: Path, size: int = 3) -> AsyncIterator[Site]:
     async with AsyncExitStack() as stack:
-        yield Site(tmp_path, stack)
+        site = Site(root, stack)
+        await site.bootstrap(size)
+        yield site
 
 
-@pytest.mark.parametrize("peers", ["none", "original", pytest.param("mixed", marks=pytest.mark.deep)])
-async def test_a_copy_of_a_running_member_stops_and_stays_stopped(site: Site, peers: str) -> None:
-    await site.bootstrap()
-    site.copy()
-    new = new_addrs(1, 2, 3)
-    given = {"none": None, "original": {**site.addrs, 2: new[2]}, "mixed": {**new, 3: site.addrs[3]}}[peers]
-    assert site.addrs[2] in await site.refused_copy(2, new[2], given)
-    await site.check_original()
+@pytest.mark.parametrize(
+    "peers", ["original", *(pytest.param(one, marks=pytest.mark.deep) for one in ("none", "mixed"))]
+)
+async def test_a_copy_of_a_running_member_stops_and_stays_stopped(tmp_path: Path, peers: str) -> None:
+    async with running_site(tmp_path) as site:
+        site.copy()
+        new = new_addrs(1, 2, 3)
+        given = {"none": None, "original": {**site.addrs, 2: new[2]}, "mixed": {**new, 3: site.addrs[3]}}[peers]
+        assert site.addrs[2] in await site.refused_copy(2, new[2], given)
+        await site.check_original()
 
-    await site.live[2].close()
-    await site.refused_copy(2, new[2], given)
+        await site.live[2].close()
+        await site.refused_copy(2, new[2], given)
 
-    # The error's way to move the node.
-    shutil.rmtree(site.root / "copy")
-    shutil.copytree(site.root / "live" / "node-2", site.root / "copy" / "node-2")
-    site.live[2] = await site.start("copy", 2, new[2], given)
-    await site.wait_until_recorded(2, new[2])
-    await site.check_original()
-
-
-async def test_a_cloned_machine_that_announces_the_address_of_its_original_stops(site: Site) -> None:
-    await site.bootstrap(initial_learners=[3])
-    site.copy()
-    for node_id, listen_addr in new_addrs(1, 2, 3).items():
-        await site.refused_copy(node_id, site.addrs[node_id], site.addrs, listen_addr=listen_addr)
-    await site.check_original()
+        # The error's way to move the node.
+        shutil.rmtree(site.root / "copy")
+        shutil.copytree(site.root / "live" / "node-2", site.root / "copy" / "node-2")
+        site.live[2] = await site.start("copy", 2, new[2], given)
+        await site.wait_until_recorded(2, new[2])
+        await site.check_original()
 
 
-async def test_a_copy_of_a_majority_runs_by_itself_through_restarts_and_growth(site: Site) -> None:
-    await site.bootstrap()
-    site.copy()
-    new = new_addrs(1, 2)
-    copies = await site.start_all("copy", new)
-    assert await copies[1].propose(b"owner=staging") == b"production"
-    await site.check_original()
-
-    # Node 3 is still recorded at its original's address, and no running original can expose the copies.
-    for raft in (*copies.values(), site.live[1], site.live[2]):
-        await raft.close()
-    copies = await site.start_all("copy", new)
-    (addr,) = free_addrs(1)
-    copies[4] = await site.start("copy", 4, addr, None)
-    await copies[1].wait_for(leader=True)
-    await copies[1].members.add(4, addr, learner=True)
-    for raft in copies.values():
-        assert await raft.read(lambda store: store.data) == {"owner": "staging"}
-        assert raft.status.peers[3].addr == ""
-
-    site.live |= await site.start_all("live", site.addrs, 1, 2)
-    await site.check_original()
+async def test_a_cloned_machine_that_announces_the_address_of_its_original_stops(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        await site.live[1].members.demote(3)
+        await site.check_original()
+        site.copy()
+        for node_id, listen_addr in new_addrs(1, 2, 3).items():
+            await site.refused_copy(node_id, site.addrs[node_id], site.addrs, listen_addr=listen_addr)
+        await site.check_original()
 
 
-async def test_a_client_of_a_copy_without_a_majority_never_reaches_the_original(site: Site) -> None:
-    await site.bootstrap()
-    site.copy()
-    new = new_addrs(1, 2)
-    copy = await site.start("copy", 1, new[1], new)
-    async with RaftServiceClient.connect(copy.addr) as client:
-        status = await client.status(timeout=TIMEOUT)
-        assert {one: peer.addr for one, peer in status.peers.items()} == {2: new[2], 3: ""}
-        with pytest.raises(RaftError):
-            await client.propose(b"owner=staging", timeout=2)
-        # A client that has lost its node tries every address that it has learned.
-        await copy.close()
-        with pytest.raises(RaftError):
-            await client.propose(b"owner=staging", timeout=1)
-    await site.check_original()
+async def test_a_copy_of_a_majority_runs_by_itself_through_restarts_and_growth(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        site.copy()
+        new = new_addrs(1, 2)
+        copies = await site.start_all("copy", new)
+        assert await copies[1].propose(b"owner=staging") == b"production"
+        await site.check_original()
+
+        # Node 3 is still recorded at its original's address, and no running original can expose the copies.
+        for raft in (*copies.values(), site.live[1], site.live[2]):
+            await raft.close()
+        copies = await site.start_all("copy", new)
+        (addr,) = free_addrs(1)
+        copies[4] = await site.start("copy", 4, addr, None)
+        await copies[1].wait_for(leader=True)
+        await copies[1].members.add(4, addr, learner=True)
+        for raft in copies.values():
+            assert await raft.read(lambda store: store.data) == {"owner": "staging"}
+            assert raft.status.peers[3].addr == ""
+
+        site.live |= await site.start_all("live", site.addrs, 1, 2)
+        await site.check_original()
 
 
-async def test_a_copy_of_a_single_node_runs_by_itself(site: Site) -> None:
-    await site.bootstrap(1)
-    site.copy()
-    copies = await site.start_all("copy", new_addrs(1))
-    assert await copies[1].propose(b"owner=staging") == b"production"
-    await site.check_original()
+async def test_a_client_of_a_copy_without_a_majority_never_reaches_the_original(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        site.copy()
+        new = new_addrs(1, 2)
+        copy = await site.start("copy", 1, new[1], new)
+        async with RaftServiceClient.connect(copy.addr) as client:
+            status = await client.status(timeout=TIMEOUT)
+            assert {one: peer.addr for one, peer in status.peers.items()} == {2: new[2], 3: ""}
+            with pytest.raises(RaftError):
+                await client.propose(b"owner=staging", timeout=2)
+            # A client that has lost its node tries every address that it has learned.
+            await copy.close()
+            with pytest.raises(RaftError):
+                await client.propose(b"owner=staging", timeout=1)
+        await site.check_original()
 
 
-@pytest.mark.deep
-async def test_a_copy_of_a_stopped_cluster_and_its_original_start_in_any_order(site: Site) -> None:
-    await site.bootstrap()
-    for raft in site.live.values():
-        await raft.close()
-    site.copy()
-    site.live = await site.start_all("live", site.addrs, 3)
-    copies = await site.start_all("copy", new_addrs(1, 2, 3))
-    assert await copies[1].propose(b"owner=staging") == b"production"
-    site.live |= await site.start_all("live", site.addrs, 1, 2)
-    await site.check_original()
-
-
-async def test_a_member_keeps_working_through_quick_restarts_moves_and_renames(site: Site) -> None:
-    await site.bootstrap()
-    member = next(one for one, raft in site.live.items() if raft.status.leader_id != one)
-    first, second, third, public, stale = free_addrs(5)
-    other = min(site.addrs.keys() - {member})
-    renamed = {one: addr.replace("127.0.0.1", "localhost") for one, addr in site.addrs.items()}
-    public = public.replace("127.0.0.1", "localhost")
-    starts: list[tuple[str, dict[int, str] | None, dict[str, Any]]] = [
-        (site.addrs[member], site.addrs, {}),
-        (renamed[member], renamed, {}),
-        (first, None, {}),
-        (second, {**site.addrs, member: second, other: stale}, {}),
-        (third, {other: renamed[other]}, {}),
-        (public, None, {"listen_addr": public.replace("localhost", "0.0.0.0")}),
-    ]
-    for addr, peers, settings in starts:
-        await site.live[member].close()
-        site.live[member] = await site.start("live", member, addr, peers, **settings)
-        await site.wait_until_recorded(member, addr)
-        assert await site.live[member].propose(b"owner=production") == b"production"
-    await site.check_original()
+async def test_a_copy_of_a_single_node_runs_by_itself(tmp_path: Path) -> None:
+    async with running_site(tmp_path, 1) as site:
+        site.copy()
+        copies = await site.start_all("copy", new_addrs(1))
+        assert await copies[1].propose(b"owner=staging") == b"production"
+        await site.check_original()
 
 
 @pytest.mark.deep
-async def test_a_moved_member_whose_peers_are_all_stale_works_once_its_address_is_updated(site: Site) -> None:
-    await site.bootstrap()
-    await site.live[3].close()
-    stale = new_addrs(1, 2, 3)
-    site.live |= await site.start_all("live", stale, 3)
-    await site.live[1].propose(b"owner=production")
-    await site.live[1].members.update_address(3, stale[3])
-    site.addrs[3] = stale[3]
-    await site.check_original()
+async def test_a_copy_of_a_stopped_cluster_and_its_original_start_in_any_order(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        for raft in site.live.values():
+            await raft.close()
+        site.copy()
+        site.live = await site.start_all("live", site.addrs, 3)
+        copies = await site.start_all("copy", new_addrs(1, 2, 3))
+        assert await copies[1].propose(b"owner=staging") == b"production"
+        site.live |= await site.start_all("live", site.addrs, 1, 2)
+        await site.check_original()
+
+
+async def test_a_member_keeps_working_through_quick_restarts_moves_and_renames(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        member = next(one for one, raft in site.live.items() if raft.status.leader_id != one)
+        first, second, third, public, stale = free_addrs(5)
+        other = min(site.addrs.keys() - {member})
+        renamed = {one: addr.replace("127.0.0.1", "localhost") for one, addr in site.addrs.items()}
+        public = public.replace("127.0.0.1", "localhost")
+        starts: list[tuple[str, dict[int, str] | None, dict[str, Any]]] = [
+            (site.addrs[member], site.addrs, {}),
+            (renamed[member], renamed, {}),
+            (first, None, {}),
+            (second, {**site.addrs, member: second, other: stale}, {}),
+            (third, {other: renamed[other]}, {}),
+            (public, None, {"listen_addr": public.replace("localhost", "0.0.0.0")}),
+        ]
+        for addr, peers, settings in starts:
+            await site.live[member].close()
+            site.live[member] = await site.start("live", member, addr, peers, **settings)
+            await site.wait_until_recorded(member, addr)
+            assert await site.live[member].propose(b"owner=production") == b"production"
+        await site.check_original()
+
+
+@pytest.mark.deep
+async def test_a_moved_member_whose_peers_are_all_stale_works_once_its_address_is_updated(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        await site.live[3].close()
+        stale = new_addrs(1, 2, 3)
+        site.live |= await site.start_all("live", stale, 3)
+        await site.live[1].propose(b"owner=production")
+        await site.live[1].members.update_address(3, stale[3])
+        site.addrs[3] = stale[3]
+        await site.check_original()

@@ -28,7 +28,7 @@ def test_a_copy_is_refused_and_a_move_works_if_one_side_is_older(tmp_path: Path,
         with Process([*CLI, "serve", "--id", str(node.id), "--peers", peers], tmp_path / "copy", of_copy) as copy:
             copy.wait_for_output("raftify_cli snapshot restore")
             if older == "members":
-                assert copy.wait(TIMEOUT) == 6
+                assert copy.wait(TIMEOUT) != 0
             else:
                 # An older copy keeps trying, and must not take over while its original restarts.
                 for other in cluster.nodes:

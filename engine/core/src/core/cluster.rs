@@ -33,7 +33,7 @@ impl Core {
                 index,
                 voters: self.local.cluster.voters.clone(),
                 learners: self.local.cluster.learners.clone(),
-                addresses: self.published_addrs(),
+                addresses: self.local.cluster.members().iter().map(|m| (m.id, m.addr.clone())).collect(),
             });
         }
         let gone: Vec<NodeId> = before.member_ids().filter(|id| self.local.cluster.is_removed(*id)).collect();

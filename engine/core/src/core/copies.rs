@@ -18,16 +18,13 @@ impl Core {
         }
         let stored = &local.identity.past.left_behind;
         let departure = Departure::plan(local.id, &local.addr, &local.given, &local.cluster, stored);
-        self.peers.own_probe = departure.probe;
-        if departure.is_new {
-            self.peers.departed_at = self.consensus.last_index();
-        }
+        self.peers.depart(&departure, self.consensus.last_index());
         self.set_left_behind(departure.left_behind);
     }
 
     /// Leaves behind the addresses of an entry that was in the log already when this node departed.
     pub(super) fn leave_replayed_addresses(&mut self, index: u64) {
-        if index <= self.peers.departed_at {
+        if self.peers.precedes_departure(index) {
             let mut replayed = recorded_addresses(&self.local.cluster);
             // These are entries of the moved cluster itself.
             replayed.retain(|id, addr| self.local.given.get(id) != Some(addr) && *addr != self.local.addr);
@@ -56,24 +53,24 @@ impl Core {
 
     /// The probe of this node's former address. Until it has ended, the node contacts no member.
     pub fn own_probe(&self) -> Option<Probe> {
-        self.peers.own_probe.clone().map(|addr| Probe { member: self.local.id, addr })
+        self.peers.own_probe().map(|addr| Probe { member: self.local.id, addr: addr.to_owned() })
     }
 
     /// Decides whether a peer's `Hello` must wait for a probe. Call it before [`Core::receive_hello`] and
     /// [`Core::receive_welcome`], which use the peer's history and address.
     pub fn screen(&mut self, hello: &Hello) -> Screening {
-        // A probe is addressed to no node, and is answered at once.
+        // A probe is addressed to no node, and needs no screening.
         if hello.to != self.local.id || hello.node_id == self.local.id {
             return Screening::Ready;
         }
-        if self.peers.own_probe.is_some() {
+        if self.peers.own_probe().is_some() {
             return Screening::Wait;
         }
         let member = self.local.cluster.member(hello.node_id).filter(|_| self.has_recorded_directory(hello));
         let Some(member) = member else { return Screening::Ready };
         match self.peers.published_addr(&self.local, member).as_str() {
             "" => Screening::Ready,
-            addr => self.peers.copies.screen(hello.node_id, hello.start, addr),
+            addr => self.peers.copies_mut().screen(hello.node_id, hello.start, addr),
         }
     }
 
@@ -82,15 +79,14 @@ impl Core {
         let original = answer.filter(|hello| hello.node_id == probe.member && self.has_recorded_directory(hello));
         let answering = original.map(|hello| hello.start);
         if probe.member != self.local.id {
-            if self.peers.copies.probed(probe.member, answering) {
+            if self.peers.copies_mut().probed(probe.member, answering) {
                 let reason = is_a_copy(probe.member, &probe.addr);
                 self.out.events.push(Event::PeerRefused { peer: probe.member, reason });
             }
         } else if answering.is_some_and(|start| start != self.local.start) {
             self.stop_for_good(is_a_copy(self.local.id, &probe.addr));
         } else {
-            self.peers.own_probe = None;
-            self.peers.update_dialled_peers(&self.local, &mut self.out);
+            self.peers.end_own_probe(&self.local, &mut self.out);
         }
     }
 
@@ -104,7 +100,7 @@ impl Core {
 
     /// Returns the response to this `Hello` if its sender is a copy.
     pub(super) fn refusal_of_copy(&self, hello: &Hello) -> Option<Welcome> {
-        let original_addr = self.peers.copies.original_of(hello.node_id, hello.start)?;
+        let original_addr = self.peers.copies().original_of(hello.node_id, hello.start)?;
         Some(Welcome {
             verdict: Verdict::Copy as i32,
             reason: is_a_copy(hello.node_id, original_addr),

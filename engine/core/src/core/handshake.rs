@@ -141,7 +141,7 @@ impl Core {
     /// Handles the response to this node's `Hello`. Returns whether this node may start sending.
     pub fn receive_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> bool {
         if let Some(hello) = &welcome.hello {
-            let is_copy = self.peers.copies.original_of(hello.node_id, hello.start).is_some();
+            let is_copy = self.peers.copies().original_of(hello.node_id, hello.start).is_some();
             if is_copy || is_somebody_elsewhere(&self.local, peer, hello) {
                 return false;
             }

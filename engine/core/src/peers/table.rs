@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use prost::Message as _;
 
 use super::copies::Copies;
-use super::left_behind::not_dialled;
+use super::left_behind::{not_dialled, Departure};
 use super::reports::Reports;
 use crate::actions::Actions;
 use crate::clock::Micros;
@@ -137,11 +137,11 @@ pub(crate) struct PeerTable {
     /// The members whose committed entries conflict with ours (S21, older copies).
     pub(super) parted: BTreeSet<NodeId>,
     pub(super) reports: Reports,
-    pub(crate) copies: Copies,
+    pub(super) copies: Copies,
     /// This node's former address, until a probe has found no original there (S60, running copies).
-    pub(crate) own_probe: Option<String>,
+    pub(super) own_probe: Option<String>,
     /// The last index of the log, if this start has left the recorded addresses behind. Otherwise 0.
-    pub(crate) departed_at: u64,
+    pub(super) departed_at: u64,
 }
 
 impl PeerTable {
@@ -171,6 +171,35 @@ impl PeerTable {
         if index <= self.founding_index {
             self.founding_directories = None;
         }
+    }
+
+    pub fn copies(&self) -> &Copies {
+        &self.copies
+    }
+
+    pub fn copies_mut(&mut self) -> &mut Copies {
+        &mut self.copies
+    }
+
+    /// Notes what this start has decided about the recorded addresses, given a log that ends at `last_index`.
+    pub fn depart(&mut self, departure: &Departure, last_index: u64) {
+        self.own_probe.clone_from(&departure.probe);
+        self.departed_at = if departure.is_new { last_index } else { 0 };
+    }
+
+    /// Whether this start has left the recorded addresses behind, and its log already had the entry at `index`.
+    pub fn precedes_departure(&self, index: u64) -> bool {
+        index <= self.departed_at
+    }
+
+    pub fn own_probe(&self) -> Option<&str> {
+        self.own_probe.as_deref()
+    }
+
+    /// Starts dialling the members, because no original has answered at this node's former address.
+    pub fn end_own_probe(&mut self, local: &Local, out: &mut Actions) {
+        self.own_probe = None;
+        self.update_dialled_peers(local, out);
     }
 
     pub fn info(&self, id: NodeId) -> Option<&PeerInfo> {
