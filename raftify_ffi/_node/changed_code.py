@@ -48,6 +48,7 @@ from .running import RunningNode
 
 _POLL_INTERVAL_S: Final = 0.25
 _LEADER_POLL_INTERVAL_S: Final = 0.01
+_RECORD_CHECK_INTERVAL_S: Final = 5.0
 #: The engine replaces this index by the end of its log.
 _END_OF_LOG: Final = 1 << 62
 
@@ -173,6 +174,18 @@ class CodeWatch:
             self._report_changes()
             self.on_poll()
             await asyncio.sleep(_POLL_INTERVAL_S)
+
+    async def keep_record(self) -> None:
+        """Writes the record again whenever it is lost, until this is cancelled (S62, own files)."""
+        while True:
+            await asyncio.sleep(_RECORD_CHECK_INTERVAL_S)
+            try:
+                is_lost = await in_thread(self.record.is_lost)
+            except RuntimeError:  # no thread can be started now
+                continue
+            if is_lost:
+                self.record.mark_unsaved()
+                self._save()
 
     def end(self, last_index: int) -> None:
         """Called with the last index that this release has applied, if that is known."""

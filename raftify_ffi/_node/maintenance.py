@@ -41,6 +41,7 @@ async def run_maintenance(
     ]
     if code is not None:
         tasks.append(spawn("code_comparison", f"the code comparison of {node.name}", code.watch()))
+        tasks.append(spawn("code_record", f"the check of the code record of {node.name}", code.keep_record()))
     try:
         await propose_initial_state(raft, caller, machine, node.tasks)
         _allow_new_format(node, machine)

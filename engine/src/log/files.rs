@@ -16,7 +16,7 @@
 
 use std::fs::File;
 use std::io::ErrorKind;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::checksum;
@@ -24,6 +24,7 @@ use crate::config::LogEngine;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::log::lock::LOCK_FILE;
 use crate::log::segment::is_segment_log;
+use crate::sys::open_files::is_unlinked;
 use crate::sys::private;
 
 pub(crate) const LOG_DIR: &str = "log";
@@ -106,12 +107,7 @@ pub(crate) fn outcome_unknown(mut error: Error) -> Error {
 /// Checks that a file has not been unlinked. Call this after a sync and before acknowledging the write, because the
 /// content of an unlinked file is lost when the process exits.
 pub(crate) fn still_there(file: &File, path: &Path) -> Result<()> {
-    let open = file.metadata().map_err(|e| write_error(path, "stat the file", &e))?;
-    // Some file systems do not report link counts, so fall back to checking that the path still refers to this
-    // file.
-    if open.nlink() > 0
-        || std::fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino()))
-    {
+    if !is_unlinked(file, path).map_err(|e| write_error(path, "stat the file", &e))? {
         return Ok(());
     }
     let what =

@@ -50,7 +50,7 @@ pub use lock::DirectoryLock;
 pub use open::{check, open_or_create, NewLog, OpenedLog};
 pub use options::LogOptions;
 pub(crate) use raftify_py::is_raftify_py;
-pub use traits::{LogReader, LogWriter};
+pub use traits::{LogReader, LogWriter, LostFile};
 pub(crate) use traits::{Small, View};
 
 pub use crate::log_state::{ClusterRecord, Identity, LogState, LogWrite, SnapshotMeta};

@@ -1,5 +1,7 @@
 //! The writer and reader traits that every log engine implements.
 
+use std::path::PathBuf;
+
 use raft::eraftpb::HardState;
 
 use crate::entry::Entry;
@@ -28,6 +30,24 @@ pub trait LogReader: Send {
     /// `max_bytes`, so the limit never makes the result empty. If the log does not contain the entries, or no
     /// longer does, returns `Ok` with fewer entries or none.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, Error>;
+
+    /// Returns the newest file that the log needs and that is no longer in place (S62, own files).
+    fn lost_file(&self) -> Option<LostFile>;
+}
+
+/// A file of an open log that another program has removed or changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostFile {
+    pub path: PathBuf,
+    pub reason: &'static str,
+    /// Whether the next write goes to this file.
+    pub is_active: bool,
+}
+
+impl std::fmt::Display for LostFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.path.display(), self.reason)
+    }
 }
 
 // The engine-independent trait that `inspect` uses to read a log while its node may be writing.

@@ -6,6 +6,7 @@ mod divergence;
 mod inputs;
 mod outages;
 mod output;
+mod own_files;
 mod pause;
 mod peers;
 mod slow_members;
@@ -47,6 +48,7 @@ use crate::transport::tls::Tls;
 use crate::transport::{AnswerSlot, Incoming, Lane, MembersWire, Transport, TransportConfig};
 use crate::wire::{Hello, Welcome};
 use outages::Outages;
+use own_files::OwnFiles;
 use pause::Pause;
 use slow_members::SlowMemberLog;
 
@@ -122,6 +124,7 @@ struct Driver {
     /// The state of the disk that was last logged.
     disk_state: DiskState,
     backups: backups::Backups,
+    own_files: OwnFiles,
     /// Set while a closing node waits for its commands or its open transaction: when it began to close, and its timeout.
     draining: Option<(Instant, Duration)>,
     /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
@@ -139,7 +142,6 @@ enum Feedback {
     Unreachable(NodeId),
     ForwardNotSent(u64),
     SnapshotNotSent(NodeId),
-    Failed(Error),
 }
 
 /// Starts the node on the runtime's thread, sends the result to `tell`, and runs the node until it stops.
@@ -226,6 +228,7 @@ impl Driver {
         .map_err(|error| of_directory(&opened.directory, error))?;
         core.disk.measured(opened.disk_usage);
         core.budget = Some(shared.budget.clone());
+        core.checks_files = true;
         let local_account = shared.budget.local_account();
         let (log_dir, lock) = (opened.directory.join(LOG_DIR), opened.lock.upgrade());
         divergence::record_restart(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes())
@@ -277,6 +280,7 @@ impl Driver {
             tasks: Default::default(),
             disk_state: DiskState::Ok,
             backups: Default::default(),
+            own_files: OwnFiles::default(),
             draining: None,
             retiring: None,
             stop: None,
@@ -367,6 +371,7 @@ impl Driver {
                 }
                 driver.current_tokens.clear();
                 driver.tick();
+                driver.check_files_if_due();
                 driver.consider_end();
             });
             // The streams get their receive budget back once their frames have been handled.
@@ -444,7 +449,6 @@ impl Driver {
             Feedback::Unreachable(peer) => self.core.unreachable(peer),
             Feedback::ForwardNotSent(number) => self.core.forward_not_sent(number),
             Feedback::SnapshotNotSent(peer) => self.core.snapshot_sent(peer, false),
-            Feedback::Failed(error) => self.core.fail(error),
         }
     }
 
@@ -529,15 +533,17 @@ impl Driver {
     }
 
     /// Stops a closing node once it is no longer the leader, no other voter is connected to take over, or the
-    /// leadership transfer has timed out.
+    /// leadership transfer has timed out. Its files come last, so that a slow disk does not delay the transfer.
     fn consider_end(&mut self) {
         self.consider_retiring();
-        if let Some((until, patience)) = self.retiring {
-            let successor = peers::may_succeed(self.core.cluster(), self.options.node_id, &self.lanes);
-            if !self.core.is_leader() || !successor || Instant::now() >= until {
-                self.core.close();
-                self.stop = Some((Ok(()), patience));
-            }
+        let Some((until, patience)) = self.retiring else { return };
+        let successor = peers::may_succeed(self.core.cluster(), self.options.node_id, &self.lanes);
+        if self.core.is_leader() && successor && Instant::now() < until {
+            return;
+        }
+        if let Some(patience) = self.patience_after_files(patience) {
+            self.core.close();
+            self.stop = Some((Ok(()), patience));
         }
     }
 
@@ -558,6 +564,7 @@ impl Driver {
         for event in &actions.events {
             self.tasks.observe(event);
         }
+        self.report_lost_file();
         if self.held_back.is_none() {
             // The status must already show whatever the application learns next, including from its state machine.
             self.status_due |= !actions.events.is_empty();

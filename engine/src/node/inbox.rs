@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use super::file_check::LostFiles;
 use crate::budget::Charge;
 use crate::core::SnapshotFile;
 use crate::disk::DiskUsage;
@@ -95,6 +96,7 @@ pub(crate) enum Input {
     /// The disk has failed, so the node stops (S10, stop after a failed write).
     DiskFailed(Error),
     DiskMeasured(DiskUsage),
+    FilesChecked(Box<LostFiles>),
     /// A write has found no room, for this reason. The log thread repeats it.
     WriteRefused(String),
     Panicked(String),

@@ -21,6 +21,7 @@ mod chunks;
 mod commit_timer;
 mod driver;
 mod durations;
+mod file_check;
 mod inbox;
 mod log_writer;
 mod open;

@@ -243,6 +243,10 @@ impl SnapshotFiles {
         self.dir.path(meta)
     }
 
+    pub fn open_reader(&self, meta: &SnapshotMeta) -> Result<SnapshotReader> {
+        self.dir.open_reader(meta)
+    }
+
     pub fn prune(&self, keep: &SnapshotMeta, first_index: u64) -> Result<()> {
         let removed = self.dir.prune(keep, first_index)?;
         // If the disk is nearly full, the space is freed immediately, because restoring the kept snapshot may need it.

@@ -1,5 +1,5 @@
 //! The two threads that a node runs besides the runtime's: the log thread, and a worker that reads entries,
-//! removes old snapshot files and measures the disk.
+//! removes old snapshot files, measures the disk and checks the node's files.
 
 use std::collections::BTreeMap;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::chunks::ChunkJob;
 use super::durations::Histograms;
+use super::file_check::FileChecker;
 use super::inbox::Input;
 use super::log_writer::write_log;
 use super::snapshot_io::SnapshotFiles;
@@ -32,6 +33,8 @@ pub(super) enum Work {
     Chunk(Box<ChunkJob>),
     /// Measures the disk of this node's directory.
     Measure(PathBuf),
+    /// Checks the log's files, and the file of this snapshot.
+    CheckFiles(Option<Arc<SnapshotMeta>>),
     Update(FileUpdate),
 }
 
@@ -136,6 +139,7 @@ fn do_work(
         let _ = tell.send(Input::Task(task.into(), outcome));
     };
     let mut failed = BTreeMap::new();
+    let mut checker = FileChecker::default();
     for work in queue {
         match work {
             Work::Fetch(fetch) => {
@@ -153,6 +157,10 @@ fn do_work(
                     attempt(update, &mut failed);
                 }
                 let _ = tell.send(Input::DiskMeasured(measure(&directory)));
+            }
+            Work::CheckFiles(snapshot) => {
+                let lost = checker.check(&*reader, files, snapshot, tell);
+                let _ = tell.send(Input::FilesChecked(Box::new(lost)));
             }
             Work::Update(update) => attempt(update, &mut failed),
         }
@@ -206,6 +214,10 @@ mod tests {
                 1 => Ok(vec![Entry { index: 1, ..Entry::default() }]),
                 _ => Err(Error::not_done(ErrorCode::CorruptData, "as a test wants it")),
             }
+        }
+
+        fn lost_file(&self) -> Option<crate::log::LostFile> {
+            None
         }
     }
 

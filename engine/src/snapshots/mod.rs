@@ -42,7 +42,7 @@ pub use writer::{Destination, SnapshotWriter};
 use crate::cluster::ClusterState;
 use crate::disk::Reserve;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{make_directory, sync_directory, SNAPSHOTS_DIR};
+use crate::log::files::{make_directory, sync_directory, LOG_DIR, SNAPSHOTS_DIR};
 use crate::log::SnapshotMeta;
 use crate::sys::locks::lock;
 use crate::sys::removal::{remove_name, Removed};
@@ -135,6 +135,16 @@ impl SnapshotDir {
         (sizes(WHOLE).collect(), sizes(UNFINISHED).chain(sizes(PART)).sum())
     }
 
+    /// Creates `snapshots/` again if another program has deleted it (S62, own files). If the log is gone too, the node's
+    /// whole directory is being removed, and must not reappear.
+    fn recreate(&self) -> Result<()> {
+        let is_deleted = !self.path.exists() && self.path.with_file_name(LOG_DIR).is_dir();
+        if is_deleted {
+            make_directory(&self.path)?;
+        }
+        Ok(())
+    }
+
     /// Makes the file names durable.
     fn sync(&self) -> Result<()> {
         #[cfg(test)]
@@ -191,6 +201,7 @@ impl SnapshotDir {
     /// snapshots are removed. Any transfer still in progress is cancelled, because its sender may be dead and must
     /// not block a live one.
     pub fn receive(&self, header: &SnapshotHeader) -> Result<IncomingSnapshot> {
+        self.recreate()?;
         IncomingSnapshot::begin(self.clone(), header)
     }
 

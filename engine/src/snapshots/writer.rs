@@ -46,6 +46,7 @@ impl SnapshotWriter {
                 return Ok(SnapshotWriter { dir, body, chunks, unfinished: None, backup: None });
             }
         };
+        dir.recreate()?;
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = dir.path.join(format!("{index:020}-{term}-{number}.{UNFINISHED}"));
         let file = private::file()

@@ -6,6 +6,7 @@ pub(crate) mod direct_file;
 pub(crate) mod faults;
 pub(crate) mod locks;
 pub(crate) mod log_syncs;
+pub(crate) mod open_files;
 pub(crate) mod paths;
 pub(crate) mod private;
 pub mod random;

@@ -192,6 +192,14 @@ class Record:
             _write(self.file, data)
             self._saved = data
 
+    def is_lost(self) -> bool:
+        """Returns whether another program has deleted the file, but not the node's log."""
+        return not os.path.exists(self.file) and os.path.isdir(self.file.with_name("log"))
+
+    def mark_unsaved(self) -> None:
+        """Makes the next `save` write the file, even if nothing has changed."""
+        self._saved = b""
+
     # ---- which release has applied which entries ---------------------------------------------------------------------
 
     @property

@@ -234,11 +234,11 @@ async def test_log_segments_that_cannot_be_deleted_are_reported_until_a_restart(
                     segment.mkdir()
             await node.raft.propose(b"a=" + b"x" * min(len(moved) << 19, 8 << 20))
             await node.raft.propose(b"a=1")
-            await node.raft.snapshot()
-            return node.status.failing_tasks
+            with suppress(SnapshotFailed):  # the node notices if its newest segment is among the moved ones
+                await node.raft.snapshot()
+            return [task.reason for task in node.status.failing_tasks if task.name == "log_cleanup"]
 
-        await until(outgrow_segments)
-        assert "old log segments" in await wait_for_failure(node.raft, "log_cleanup")
+        assert "old log segments" in (await until(outgrow_segments))[0]
         await check_health_names(node.raft, "log_cleanup", tmp_path)
 
         await node.stop()

@@ -55,7 +55,9 @@ impl Core {
         self.pass_skips();
         self.pipeline.report_restored(&mut self.out);
         // Older snapshot files are deleted only once no restore needs them (S6 snapshot before log).
-        if let Some(meta) = self.snapshots.prune.take_if(|meta| !self.pipeline.restores_below(meta.index)) {
+        let may_prune = !self.snapshots.is_rewriting();
+        if let Some(meta) = self.snapshots.prune.take_if(|meta| may_prune && !self.pipeline.restores_below(meta.index))
+        {
             self.out.prune = Some(meta);
             self.out.prunes_fallback = self.snapshots.drops_fallback();
         }

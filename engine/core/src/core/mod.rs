@@ -13,6 +13,7 @@ mod handover;
 mod handshake;
 mod leadership;
 mod machine;
+mod own_files;
 mod prepare;
 mod propose;
 mod ready;
@@ -128,6 +129,8 @@ pub struct Core {
     pub budget: Option<Budget>,
     /// Set by the driver while it passes on a frame that the budget had no room for.
     pub is_over_budget: bool,
+    /// Set by a driver that checks the node's files. Each snapshot request then waits for [`Core::end_file_check`].
+    pub checks_files: bool,
     /// Set by the driver while clients follow the log: the index up to which all of them have read it. Compaction spares
     /// later entries, up to the limit on the bytes of trailing log.
     pub archived_index: Option<u64>,

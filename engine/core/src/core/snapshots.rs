@@ -100,12 +100,6 @@ impl Core {
         }
     }
 
-    /// Schedules a new snapshot because the file at `index` is corrupt; the state machine still has its
-    /// contents. Returns false if the log already references another snapshot, or one is already scheduled.
-    pub fn snapshot_damaged(&mut self, index: u64) -> bool {
-        self.consensus.snapshot_index() == index && self.snapshots.schedule()
-    }
-
     pub fn snapshot_failed(&mut self, id: u64, reason: String) {
         let Some(making) = self.snapshots.take_in_progress(id).filter(|making| !making.is_streamed) else { return };
         self.snapshots.note_failure(&self.local, &reason);
@@ -127,7 +121,7 @@ impl Core {
     /// snapshot before log).
     pub(crate) fn snapshot_named(&mut self, meta: Arc<SnapshotMeta>, compact_to: u64) {
         let asked = self.snapshots.finish_naming();
-        if meta.index > self.consensus.snapshot_index()
+        if self.snapshots.is_wanted_by_log(&self.consensus, meta.index)
             && self.snapshots.compact(&mut self.consensus, &mut self.out, &meta, compact_to)
         {
             self.snapshot_installed(Arc::clone(&meta));

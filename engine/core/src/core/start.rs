@@ -252,6 +252,7 @@ impl Core {
             failing_tasks: Vec::new(),
             budget: None,
             is_over_budget: false,
+            checks_files: false,
             archived_index: None,
             backup_wanted: None,
             disk: Default::default(),

@@ -123,7 +123,10 @@ impl Core {
                 self.requests.answer(token, self.program.held_back(&self.local).map_or(Ok(Reply::Done), Err));
             }
             Request::Snapshot => {
-                self.snapshots.ask(self.requests.next_number());
+                match self.checks_files {
+                    true => self.snapshots.ask_after_check(self.requests.next_number()),
+                    false => self.snapshots.ask(self.requests.next_number()),
+                }
                 self.requests.accept(&self.local, token, Operation::Snapshot, timeout);
             }
             Request::Message(bytes) => {

@@ -6,6 +6,7 @@ pub(crate) mod catch_up;
 mod cheaper_catch_up;
 mod disk;
 pub(crate) mod index_jump;
+mod lost;
 pub(crate) mod repair;
 mod send_retries;
 mod stagger;
@@ -39,6 +40,7 @@ use catch_up::CatchUpBackups;
 use cheaper_catch_up::CheaperCatchUp;
 use disk::takes_snapshots;
 use index_jump::pending_jump;
+use lost::UncheckedRequests;
 use repair::BackupFor;
 use send_retries::SendRetries;
 use stagger::{ByteStagger, SnapshotStagger};
@@ -107,6 +109,9 @@ pub(crate) struct Snapshots {
     naming: Vec<u64>,
     naming_index: u64,
     asked: Vec<u64>,
+    unchecked: UncheckedRequests,
+    /// What is wrong with the file of the snapshot that the log references, if anything (see `lost`).
+    pub lost: Option<String>,
     /// Whether a member needs a newer snapshot, for example one that names it (S13 members at their
     /// index).
     wanted: bool,
@@ -216,8 +221,9 @@ impl Snapshots {
     /// Removes the requests that have ended, if more than `limit` wait.
     pub fn forget(&mut self, limit: usize, pending: impl Fn(&u64) -> bool) {
         if self.asked.len() > limit {
-            self.asked.retain(pending);
+            self.asked.retain(&pending);
         }
+        self.unchecked.forget(limit, pending);
     }
 
     /// Notes the outcome of a command for the snapshot being made, if that snapshot contains the
@@ -273,7 +279,8 @@ impl Snapshots {
         if is_machine_ahead(local, pipeline) {
             return;
         }
-        if grown == 0 {
+        let is_lost = self.lost.is_some();
+        if grown == 0 && !is_lost {
             if asked {
                 self.answer_present(requests, present);
             }
@@ -288,7 +295,8 @@ impl Snapshots {
             }
             return;
         }
-        if !asked && (local.now < self.not_before || (self.disk.is_postponed && !self.wanted)) {
+        let is_needed = self.wanted || is_lost;
+        if !asked && (local.now < self.not_before || (self.disk.is_postponed && !is_needed)) {
             return;
         }
         if pending_jump(local, consensus).is_some() {
@@ -296,6 +304,9 @@ impl Snapshots {
                 self.begin_snapshot(local, consensus, pipeline, out, at);
             }
             return;
+        }
+        if let Some(lost) = present.as_ref().filter(|_| grown == 0) {
+            return self.begin_rewrite(local, consensus, pipeline, out, lost);
         }
         let config = &local.config;
         // The log has to grow by the size of the last snapshot first (S19 snapshot pace). Otherwise
@@ -313,7 +324,7 @@ impl Snapshots {
         self.put_off |= due && bytes < size;
         let bytes_decide = self.put_off || !(by_entries || by_time);
         let time = due && bytes >= size && (!bytes_decide || self.byte_stagger.is_time(stagger, bytes));
-        if asked || self.wanted || time || self.disk.is_due || fills_quota(local, grown, bytes) {
+        if asked || is_needed || time || self.disk.is_due || fills_quota(local, grown, bytes) {
             self.byte_stagger.taken(!(time && bytes_decide));
             self.begin_snapshot(local, consensus, pipeline, out, at);
         }
@@ -373,7 +384,7 @@ impl Snapshots {
         file: SnapshotFile,
     ) {
         (self.taken_at, self.last_failure, self.backoff) = (local.now, None, 0);
-        if making.index <= consensus.snapshot_index() {
+        if !self.is_wanted_by_log(consensus, making.index) {
             // A snapshot at the same or a later index was received in the meantime.
             self.asked.extend(making.asked);
             let present = consensus.snapshot();
@@ -395,6 +406,12 @@ impl Snapshots {
             return self.jump(local, consensus, SnapshotMeta { index, result_digest: None, ..meta }, making.sessions);
         }
         self.name_snapshot(local, consensus, writes, Arc::new(meta), making.asked);
+    }
+
+    /// Whether a snapshot at `index` is newer than the log's, or replaces a lost one.
+    pub(crate) fn is_wanted_by_log(&self, consensus: &Consensus, index: u64) -> bool {
+        let present_index = consensus.snapshot_index();
+        index > present_index || (index == present_index && self.lost.is_some())
     }
 
     /// Issues the write that records a snapshot in the log and compacts the log. `asked` wait for it.
@@ -449,7 +466,7 @@ impl Snapshots {
         pipeline: &ApplyPipeline,
         writes: &mut PendingWrites,
     ) {
-        if self.asked.is_empty() || self.installing.is_some() || pipeline.restoring() {
+        if self.asked.is_empty() || self.lost.is_some() || self.installing.is_some() || pipeline.restoring() {
             return;
         }
         let Some(meta) = consensus.snapshot().filter(|meta| meta.index == pipeline.snapshot_index()) else { return };
@@ -476,6 +493,7 @@ impl Snapshots {
         meta: &Arc<SnapshotMeta>,
         compact_to: u64,
     ) -> bool {
+        self.lost = None;
         consensus.log_mut().set_snapshot_meta(Arc::clone(meta));
         consensus.log_mut().compact(compact_to);
         self.prune = Some(Arc::clone(meta));

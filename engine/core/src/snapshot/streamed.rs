@@ -43,6 +43,8 @@ impl Snapshots {
         let is_overdue = takes_snapshots(local) && self.bytes_since / 4 > usual_bytes;
         let is_wanted = self.wanted || !self.asked.is_empty() || self.catch_up.due(local.core_applied).is_some();
         let needs_room = self.disk.is_due || fills_quota(local, 0, self.bytes_since);
-        self.disk.no_room.is_none() && (is_wanted || needs_room || is_overdue)
+        // If a lost snapshot cannot be written, a backup is the only way to save the state.
+        let is_lost = self.lost.is_some() && self.last_failure.is_none();
+        self.disk.no_room.is_none() && (is_wanted || is_lost || needs_room || is_overdue)
     }
 }

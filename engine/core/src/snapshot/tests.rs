@@ -54,24 +54,65 @@ fn s19_a_send_that_the_log_does_not_go_on_from_any_more_ends_with_an_event() {
     assert!(!core.snapshots.sending.contains_key(&2));
 }
 
-#[test]
-fn s6_a_damaged_snapshot_is_replaced_with_the_next_entry() {
-    let mut core = lone_leader();
-    let damaged = snapshot(core.applied(), 2, core.cluster());
-    core.consensus.log_mut().set_snapshot_meta(Arc::new(damaged.clone()));
-    assert!(!core.snapshot_damaged(damaged.index - 1), "the log names another one");
-    assert!(core.snapshot_damaged(damaged.index));
-    assert!(!core.snapshot_damaged(damaged.index), "it is known");
-    let mut asked = None;
-    core.propose(vec![(1, "x".into())], None);
+/// Polls and completes writes until nothing is left. Returns the requested snapshot, and the tokens of the replies.
+fn poll_all(core: &mut Core) -> (Option<(u64, u64)>, Vec<u64>) {
+    let (mut asked, mut replied) = (None, Vec::new());
     for _ in 0..5 {
         let actions = core.poll();
         asked = asked.or(asked_for_snapshot(&actions));
+        replied.extend(actions.completions.iter().map(|completion| completion.token));
         if let Some(write) = actions.writes.last() {
             core.written(write.number);
         }
     }
-    assert!(asked.is_some_and(|(_, index)| index > damaged.index), "{asked:?}");
+    (asked, replied)
+}
+
+/// Returns a leader whose snapshot contains its whole log.
+fn leader_with_snapshot() -> (Core, SnapshotMeta) {
+    let mut core = lone_leader();
+    poll_all(&mut core);
+    let meta = snapshot(core.applied(), core.term(), core.cluster());
+    core.consensus.log_mut().set_snapshot_meta(Arc::new(meta.clone()));
+    (core, meta)
+}
+
+#[test]
+fn s62_a_lost_snapshot_is_taken_again_at_its_index() {
+    let (mut core, lost) = leader_with_snapshot();
+    assert!(!core.snapshot_lost(lost.index - 1, "gone".into()), "the log names another one");
+    assert_eq!(poll_all(&mut core).0, None);
+    assert!(core.snapshot_lost(lost.index, "gone".into()));
+    assert!(!core.snapshot_lost(lost.index, "gone".into()), "it is known");
+
+    let (id, index) = poll_all(&mut core).0.unwrap();
+    assert_eq!(index, lost.index);
+    core.snapshot_failed(id, "the disk is full".into());
+    assert_eq!((poll_all(&mut core).0, core.is_replacing_snapshot()), (None, false));
+    core.retry_lost_snapshot();
+    assert!(core.is_replacing_snapshot());
+
+    let (id, _) = poll_all(&mut core).0.unwrap();
+    core.snapshot_made(id, SnapshotFile { size: 5, sessions: 0, crc: 6 });
+    assert_eq!(core.lost_snapshot(), Some("gone"), "the log does not reference the new file yet");
+    assert_eq!((poll_all(&mut core).0, core.lost_snapshot()), (None, None));
+    assert_eq!(*core.snapshot().unwrap(), SnapshotMeta { size: 5, sessions: 0, crc: 6, ..lost });
+}
+
+#[test]
+fn s62_a_snapshot_request_waits_for_a_check_that_begins_after_it() {
+    let (mut core, _) = leader_with_snapshot();
+    core.checks_files = true;
+    core.submit(1, Request::Snapshot, None);
+    core.begin_file_check();
+    core.submit(2, Request::Snapshot, None);
+    assert!(poll_all(&mut core).1.is_empty());
+    core.end_file_check(Ok(()));
+    assert_eq!(poll_all(&mut core).1, [1]);
+    assert!(core.awaits_file_check());
+    core.begin_file_check();
+    core.end_file_check(Ok(()));
+    assert_eq!(poll_all(&mut core).1, [2]);
 }
 
 /// Raft sends a peer nothing else until it hears how the sending of the snapshot ended.

@@ -65,8 +65,9 @@ impl Snapshots {
     /// Ends the transfers and the requests for a snapshot, because the state has turned out to be invalid (S48, canary).
     pub(crate) fn cancel_requests_and_sends(&mut self, requests: &mut Requests, out: &mut Actions, error: &Error) {
         out.cancel_sends.extend(self.sending.keys());
+        let waiting = self.asked.drain(..).chain(self.unchecked.drain());
         let running = self.making.iter_mut().flat_map(|making| making.asked.drain(..));
-        for request in self.asked.drain(..).chain(self.naming.drain(..)).chain(running) {
+        for request in waiting.chain(self.naming.drain(..)).chain(running) {
             requests.complete(request, Err(error.clone()));
         }
     }
@@ -129,6 +130,7 @@ impl Snapshots {
     pub(crate) fn begin_install(&mut self, index: u64) -> Option<Arc<SnapshotMeta>> {
         let (meta, sessions) = self.received.take().filter(|(meta, _)| meta.index == index)?;
         self.installing = Some((index, sessions));
+        self.lost = None;
         (self.bytes_since, self.put_off) = (0, false);
         let asked = self.finish_naming();
         self.asked.extend(asked);

@@ -33,7 +33,7 @@ use super::lock::DirectoryLock;
 use super::options::{EngineLog, LogOptions};
 use super::pending_state::PendingState;
 use super::record::{Bounds, Meta};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::log_state::{LogState, LogWrite};
 use env::translate;
 use file::PageFile;
@@ -70,6 +70,7 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     options.must_own(directory, &loaded.state)?;
     newest.settle(&pages)?;
     let root = pages.roots()?.newest;
+    let data_file = pages.file().try_clone().map_err(|e| Error::io(&data_path, "open the file", &e))?;
     files::prepare_lmdb_lock(&log_dir)?;
     // Make the map twice as large as the quota, so that its size is never the limit that stops the log.
     let db = env::open(&log_dir, options.disk_quota.unwrap_or(0).saturating_mul(2))?;
@@ -89,7 +90,7 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     Ok(EngineLog {
         state,
         writer: Box::new(FailStop::new(writer, lock)),
-        reader: Box::new(LmdbReader::new(shared)),
+        reader: Box::new(LmdbReader::new(shared, data_file)),
         clean,
         session_notes: None,
     })

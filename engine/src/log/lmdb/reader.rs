@@ -1,6 +1,8 @@
 //! The reader of the LMDB log. Each call uses one short read transaction, because an open transaction prevents LMDB
 //! from reusing old pages.
 
+use std::cell::Cell;
+use std::fs::File;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -11,15 +13,20 @@ use crate::error::Result;
 use crate::log::files::missing_entry;
 use crate::log::load::record_error;
 use crate::log::record;
-use crate::log::traits::LogReader;
+use crate::log::traits::{LogReader, LostFile};
+use crate::sys::open_files::loss_of;
 
 pub(crate) struct LmdbReader {
     shared: Arc<LmdbShared>,
+    data_file: File,
+    /// The largest size that the data file has had. LMDB never shrinks it.
+    max_len: Cell<u64>,
 }
 
 impl LmdbReader {
-    pub(crate) fn new(shared: Arc<LmdbShared>) -> Self {
-        LmdbReader { shared }
+    pub(crate) fn new(shared: Arc<LmdbShared>, data_file: File) -> Self {
+        let max_len = Cell::new(data_file.metadata().map_or(0, |about| about.len()));
+        LmdbReader { shared, data_file, max_len }
     }
 }
 
@@ -59,5 +66,12 @@ impl LogReader for LmdbReader {
             return Err(missing_entry(path, expected));
         }
         Ok(entries.whole())
+    }
+
+    fn lost_file(&self) -> Option<LostFile> {
+        let len = self.data_file.metadata().map_or(0, |about| about.len());
+        self.max_len.set(self.max_len.get().max(len));
+        let reason = loss_of(&self.data_file, &self.shared.data_path, self.max_len.get())?;
+        Some(LostFile { path: self.shared.data_path.clone(), reason, is_active: true })
     }
 }

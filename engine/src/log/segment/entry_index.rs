@@ -113,6 +113,15 @@ impl EntryIndex {
         self.lock().locations.get(index)
     }
 
+    /// Returns the newest live segment below this generation, with its own generation.
+    pub(crate) fn segment_below(&self, generation: u32) -> Option<(u32, Arc<SegmentFile>)> {
+        self.lock().segments.range(..generation).next_back().map(|(generation, file)| (*generation, file.clone()))
+    }
+
+    pub(crate) fn is_live(&self, generation: u32) -> bool {
+        self.lock().segments.contains_key(&generation)
+    }
+
     /// Returns up to `limit` locations for `low..high`, or none if the log does not contain `low`.
     pub(crate) fn part(&self, low: u64, high: u64, limit: usize) -> Part {
         let inner = self.lock();

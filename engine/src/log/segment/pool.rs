@@ -20,6 +20,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::Failure;
 use crate::log::files::RAISE_QUOTA;
 use crate::sys::direct_file::IoThrottle;
+use crate::sys::open_files::is_unlinked;
 use crate::sys::removal::give_back;
 use crate::sys::space::disk_space;
 use crate::sys::threads;
@@ -127,8 +128,10 @@ impl Pool {
     pub(crate) fn take(&mut self, needed: u64, reserve: bool) -> Result<Arc<SegmentFile>, Failure> {
         self.needed = needed;
         let keep = usize::from(reserve);
+        self.forget_deleted();
         if self.usable(needed).is_none() || self.ready.len() <= keep {
             self.finish_making();
+            self.forget_deleted();
         }
         let recycled = self.usable(needed).filter(|_| self.ready.len() > keep).and_then(|n| self.ready.remove(n));
         let file = match recycled {
@@ -147,6 +150,19 @@ impl Pool {
         self.let_go(space);
         self.prepare();
         Ok(file)
+    }
+
+    /// Drops the ready segments that another program has deleted. They hold no data, but a write to one would stop the
+    /// node (S62, own files).
+    fn forget_deleted(&mut self) {
+        let held = &mut self.held;
+        self.ready.retain(|file| {
+            let is_deleted = is_unlinked(file.file(), file.path()).unwrap_or(false);
+            if is_deleted {
+                *held = held.saturating_sub(file.len());
+            }
+            !is_deleted
+        });
     }
 
     /// Returns the size of the next new segment. A small log gets small segments, to limit wasted space. The

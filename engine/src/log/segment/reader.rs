@@ -11,11 +11,13 @@ use crate::entry::{Entries, Entry};
 use crate::error::Result;
 use crate::log::load::record_error;
 use crate::log::record::{self, Fault, ENTRY_HEADER};
-use crate::log::traits::LogReader;
+use crate::log::traits::{LogReader, LostFile};
+use crate::sys::open_files::loss_of;
 
 use super::entry_index::EntryLocation;
 use super::segment_file::SegmentFile;
 use super::shared::SegmentShared;
+use super::walk::first_claim;
 
 /// How many locations are fetched from the index at a time. The thread yields after each batch.
 const PART: usize = 512;
@@ -66,6 +68,26 @@ impl LogReader for SegmentReader {
         }
         Ok(entries.whole())
     }
+
+    fn lost_file(&self) -> Option<LostFile> {
+        let index = &self.shared.index;
+        let mut below = u32::MAX;
+        while let Some((generation, file)) = index.segment_below(below) {
+            // The log itself may have freed and deleted the segment in the meantime.
+            if let Some(reason) = loss_of_segment(&file, generation).filter(|_| index.is_live(generation)) {
+                return Some(LostFile { path: file.path().into(), reason, is_active: below == u32::MAX });
+            }
+            below = generation;
+        }
+        None
+    }
+}
+
+fn loss_of_segment(file: &SegmentFile, generation: u32) -> Option<&'static str> {
+    loss_of(file.file(), file.path(), file.len()).or_else(|| {
+        let claim = first_claim(file).ok()?;
+        claim.is_none_or(|claim| claim.generation != generation).then_some("the file was overwritten")
+    })
 }
 
 /// A buffered range of one segment, so that adjacent entries are fetched with a single read.

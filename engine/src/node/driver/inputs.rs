@@ -10,7 +10,6 @@ use super::Driver;
 use crate::client;
 use crate::core::Micros;
 use crate::error::{Error, ErrorCode};
-use crate::log::files::without_remedy;
 use crate::machine::MachineAnswer;
 use crate::node::inbox::Input;
 use crate::request::{Request, Ticket, Timeout, Token};
@@ -82,14 +81,7 @@ impl Driver {
                 Ok(file) => self.core.snapshot_made(id, file),
                 Err(reason) => self.core.snapshot_failed(id, reason),
             },
-            Input::SnapshotDamaged { index, error } => {
-                if self.core.snapshot_damaged(index) {
-                    let reason = without_remedy(error).message;
-                    self.log(slog::Level::Error, "storage", || {
-                        format!("the snapshot at index {index} is damaged: {reason}; it will be replaced after the next entry")
-                    });
-                }
-            }
+            Input::SnapshotDamaged { index, error } => self.snapshot_lost(index, error),
             Input::Setting(name, value) => self.change_setting(&name, &value),
             Input::Task(name, outcome) => self.tasks.report(&name, outcome),
             Input::Written(number) => {
@@ -99,12 +91,14 @@ impl Driver {
             Input::Fetched { id, entries } => self.core.fetched(id, entries),
             Input::DiskFailed(error) => self.disk_failed(error),
             Input::DiskMeasured(usage) => self.core.disk.measured(usage),
+            Input::FilesChecked(lost) => self.files_checked(*lost),
             Input::WriteRefused(reason) => self.core.disk.write_refused(reason),
             #[cfg(test)]
             Input::Run(_, job) => job(),
             Input::Panicked(what) => self.core.fail(Error::unknown(ErrorCode::Internal, what)),
             Input::Close(timeout) => {
                 if self.retiring.is_none() {
+                    self.check_files_before_close();
                     self.draining.get_or_insert((Instant::now(), timeout));
                     self.consider_retiring();
                 }

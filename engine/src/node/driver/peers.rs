@@ -291,7 +291,10 @@ impl Driver {
         let header = SnapshotHeader { purpose: send.purpose, ..wire_header(meta) };
         match self.shared.files.source(meta, self.snapshot_damaged(meta.index)) {
             Ok(source) => self.transport.send_snapshot(send.to, header, send.message.encode_to_vec(), source),
-            Err(error) if error.code == ErrorCode::CorruptData => self.feedback.push(Feedback::Failed(error)),
+            Err(error) if error.code == ErrorCode::CorruptData => {
+                self.snapshot_lost(meta.index, error);
+                self.feedback.push(Feedback::SnapshotNotSent(send.to));
+            }
             Err(error) => {
                 self.log(slog::Level::Error, "storage", || error.message.clone());
                 self.feedback.push(Feedback::SnapshotNotSent(send.to));
