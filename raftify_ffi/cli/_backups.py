@@ -264,6 +264,11 @@ def _check(directory: str, output: str | None) -> None:
         whole = [f"{directory} is intact: {contents(found)}"] if found["whole"] else []
         for line in (*whole, *found.get("notes", ())):
             _render.paragraph(line)
+        if "recoverable" in found:
+            _render.paragraph(
+                "a copy of a running node's directory can look like this; `raftify_cli recover` can use everything up "
+                f"to index {found['recoverable']['index']}"
+            )
     if not found["whole"] and found["kind"] == "backup":
         raise CliError(_damaged(found), ExitCode.CORRUPT)
     if not found["whole"]:
@@ -297,6 +302,9 @@ def _recover(
     Stop the surviving nodes first, copy their directories to this machine, and pass them all. The one with the
     newest log is used, with all its entries. Data that only the lost nodes had is lost. DIR is not modified.
 
+    DIR may also be a copy that was made while its node was running. If it is incomplete, the newest state that it
+    holds is used, and a warning says which writes are lost.
+
     A new directory is created for each of the --peers. On each node's machine, move the old log_dir away, and copy the
     new directory into an empty one. Never copy over an old directory. If a lost node comes back, it is rejected and stops.
 
@@ -306,7 +314,7 @@ def _recover(
     from .._replicated.api.nodes import record_recovered_code
 
     members = parse_peers(peers)
-    found = {directory: look(directory) for directory in directories}
+    found = {directory: _recoverable_part(look(directory)) for directory in directories}
     newest = newest_of(found)
     left_out = "" if skip is None else command_at(skip, newest, found)
     others = len(directories) - 1
@@ -315,6 +323,9 @@ def _recover(
             state = contents(one) if "index" in one else "; ".join(one["problems"])
             _render.paragraph(f"{'*' if directory == newest else ' '} {directory}: {state}", err=True)
         _render.paragraph(warning(newest, found[newest], others), err=True)
+    if "recoverable" in found[newest]:
+        _render.paragraph(_incomplete_warning(newest, found[newest]), err=True)
+    if not yes:
         if left_out:
             _render.paragraph(
                 f"{left_out} will be skipped permanently, and its caller will not be notified. Do this only if every "
@@ -341,6 +352,23 @@ def _recover(
     _render.paragraph(_INSTALL_ADVICE)
 
 
+def _recoverable_part(found: dict[str, Any]) -> dict[str, Any]:
+    """Describes an incomplete directory by the part of it that can be recovered."""
+    return {**found, **found.get("recoverable", {})}
+
+
+def _incomplete_warning(directory: str, found: Mapping[str, Any]) -> str:
+    known_loss = (
+        f", and the log had reached index {found['known_index']}" if found["known_index"] > found["index"] else ""
+    )
+    return (
+        f"Warning: {directory} is incomplete, because it was copied while its node was running, or is damaged: "
+        f"{'; '.join(found['problems'])}. Any writes after index {found['index']} are lost, including acknowledged "
+        f"ones{known_loss}. If you have a newer backup or directory, use that instead. If the store keeps its own "
+        "state on disk, delete that state on every machine."
+    )
+
+
 def newest_of(found: Mapping[str, Mapping[str, Any]]) -> str:
     """Returns the directory whose log is the newest, as elections count: the last entry has the highest
     term, and among equals the highest index."""
@@ -355,8 +383,14 @@ def newest_of(found: Mapping[str, Mapping[str, Any]]) -> str:
         raise CliError(f"no directory can be read: {reasons}; restore a backup", ExitCode.CORRUPT)
     if len({one["incarnation"] for one in readable.values()}) > 1:
         raise InvalidUsage("the directories belong to different clusters; pass the directories of one cluster only")
-    # A directory with damage may still be of use, but only if there is no other.
-    return max(readable, key=lambda name: (readable[name]["whole"], readable[name]["term"], readable[name]["index"]))
+
+    def rank(name: str) -> tuple[bool, int, int]:
+        one = readable[name]
+        # A directory with other damage may still be of use, but only if there is no other.
+        is_verified = one["whole"] or "recoverable" in one
+        return is_verified, one["term"], one["index"]
+
+    return max(readable, key=rank)
 
 
 def command_at(index: int, newest: str, found: Mapping[str, Mapping[str, Any]]) -> str:
@@ -368,6 +402,8 @@ def command_at(index: int, newest: str, found: Mapping[str, Mapping[str, Any]]) 
                 f"--skip: the command at index {index} has been applied, because the snapshot of {directory} includes "
                 "it; pass the index at which every node stops"
             )
+    if "recoverable" in found[newest]:  # its entries cannot be listed, but the recovery checks the index too
+        return f"the command at index {index}"
     entries = _persisted.report(newest, index, 1)["entries"]
     if not entries or entries[0]["index"] != index or not _persisted.is_command(entries[0]):
         raise InvalidUsage(

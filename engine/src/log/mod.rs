@@ -29,6 +29,7 @@ pub(crate) mod outcome_files;
 mod pending_state;
 mod raftify_py;
 pub(crate) mod record;
+pub(crate) mod salvage;
 #[cfg(any(test, feature = "fuzzing"))]
 mod samples;
 mod segment;

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use serde_json::{json, Map, Value as Json};
 
+use super::incomplete::Incomplete;
 use crate::cluster::ClusterState;
 use crate::config::LogEngine;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{engine_of, without_remedy};
-use crate::log::{find, open_view, outcome_files, Small, SnapshotMeta, View};
+use crate::log::files::{engine_of, without_remedy, SNAPSHOTS_DIR};
+use crate::log::{find, open_view, outcome_files, Identity, Small, SnapshotMeta, View};
 use crate::snapshots::{begins_as_snapshot, open_backup, SnapshotDir, SnapshotReader};
 use crate::sys::private;
 
@@ -32,6 +33,8 @@ const HEAD: u32 = 1 << 20;
 /// - For a backup: `size` and `sessions` (in bytes), and `head`, which is the state's leading MessagePack value in
 ///   hex, or null if there is none.
 /// - For a directory: `node_id`, `commit`, `snapshot {index, size}` or null, and `notes` (strings).
+/// - For an incomplete directory, such as a copy of a running node's: `recoverable`. It has the same keys for the part
+///   that [`rebuild`](super::rebuild) would use, and `known_index`, which the log is known to have reached.
 ///
 /// Fails with `WrongDirectory` if `path` is neither kind, or with `FormatTooNew` or `Storage`.
 pub fn check(path: &Path) -> Result<Json> {
@@ -139,7 +142,34 @@ fn directory(path: &Path) -> Result<Json> {
             break;
         }
     }
+    if !findings.has_whole_state {
+        let incomplete = Incomplete::read(node, &log_dir)?;
+        findings.facts.extend(incomplete.map(|incomplete| ("recoverable".into(), recoverable(&incomplete))));
+    }
     Ok(found("directory", &findings.problems, findings.facts))
+}
+
+fn recoverable(incomplete: &Incomplete) -> Json {
+    let Incomplete { identity, known, snapshot, .. } = incomplete;
+    let mut facts = facts(known);
+    facts.extend(log_facts(identity, Some(snapshot)));
+    facts.extend([
+        ("index".into(), json!(incomplete.last)),
+        ("term".into(), json!(incomplete.last_term)),
+        ("commit".into(), json!(incomplete.commit)),
+        ("known_index".into(), json!(incomplete.known_index)),
+    ]);
+    Json::Object(facts)
+}
+
+fn log_facts(identity: &Identity, snapshot: Option<&SnapshotMeta>) -> [(String, Json); 4] {
+    let snapshot = snapshot.filter(|snapshot| snapshot.has_file);
+    [
+        ("node_id".into(), json!(identity.node_id)),
+        ("snapshot".into(), json!(snapshot.map(|s| json!({"index": s.index, "size": s.state_size()})))),
+        ("cluster_id".into(), json!(identity.cluster_id)),
+        ("incarnation".into(), json!(identity.incarnation.map(|number| number.to_string()))),
+    ]
 }
 
 struct Findings {
@@ -147,25 +177,30 @@ struct Findings {
     problems: Vec<String>,
     /// The index of the referenced snapshot, if it is corrupt or missing.
     missed: Option<u64>,
+    /// Whether the log is intact, and so is a snapshot that it continues.
+    has_whole_state: bool,
+}
+
+/// Verifies a whole log. Returns it with its small records, and the term of its last entry.
+pub(super) fn read_log(log_dir: &Path) -> Result<(Box<dyn View>, Small, u64)> {
+    let mut view = open_view(log_dir)?;
+    let small = view.small()?;
+    let term = last_term(&mut *view, &small)?;
+    // Opening a segment log verifies every frame in full. An LMDB log stores large entries on overflow pages, so they
+    // have to be read separately.
+    if engine_of(log_dir)? == LogEngine::Lmdb {
+        let mut next = small.first;
+        while next <= small.last {
+            let part = view.entries(next, small.last.saturating_add(1).min(next.saturating_add(PART)))?;
+            next = next.saturating_add((part.len() as u64).max(PART));
+        }
+    }
+    Ok((view, small, term))
 }
 
 fn look(node: &Path, log_dir: &Path) -> Result<Findings> {
-    let mut findings = Findings { facts: Map::new(), problems: Vec::new(), missed: None };
-    let read = open_view(log_dir).and_then(|mut view| {
-        let small = view.small()?;
-        let term = last_term(&mut *view, &small)?;
-        // Opening a segment log verifies every frame in full. An LMDB log stores large entries on overflow pages,
-        // so they have to be read separately.
-        if engine_of(log_dir)? == LogEngine::Lmdb {
-            let mut next = small.first;
-            while next <= small.last {
-                let part = view.entries(next, small.last.saturating_add(1).min(next.saturating_add(PART)))?;
-                next = next.saturating_add((part.len() as u64).max(PART));
-            }
-        }
-        Ok((small, term))
-    });
-    let (small, term) = match read {
+    let mut findings = Findings { facts: Map::new(), problems: Vec::new(), missed: None, has_whole_state: false };
+    let (_, small, term) = match read_log(log_dir) {
         Ok(read) => read,
         Err(error) if error.code == ErrorCode::CorruptData => {
             findings.problems.push(without_remedy(error).message);
@@ -176,21 +211,21 @@ fn look(node: &Path, log_dir: &Path) -> Result<Findings> {
     let cluster = &small.cluster.cluster;
     findings.facts = facts(cluster);
     let named = small.snapshot.as_ref().filter(|snapshot| snapshot.has_file);
+    findings.facts.extend(log_facts(&small.identity, named));
     findings.facts.extend([
-        ("node_id".into(), json!(small.identity.node_id)),
         ("index".into(), json!(small.last)),
         ("term".into(), json!(term)),
         ("commit".into(), json!(small.hard_state.commit)),
-        ("snapshot".into(), json!(named.map(|s| json!({"index": s.index, "size": s.state_size()})))),
-        ("cluster_id".into(), json!(small.identity.cluster_id)),
-        ("incarnation".into(), json!(small.identity.incarnation.map(|number| number.to_string()))),
     ]);
+    findings.has_whole_state = true;
     let mut notes = Vec::new();
     if let Some((meta, error)) = named.and_then(|meta| Some((meta, damage(node, meta)?))) {
         let error = error?;
         findings.missed = Some(meta.index);
         findings.problems.push(error.message);
-        if let Some(spare) = spare(node, &small, meta)? {
+        let spare = spare(node, &small, meta)?;
+        findings.has_whole_state = spare.is_some();
+        if let Some(spare) = spare {
             notes.push(format!(
                 "the node can start from an older snapshot, at index {}, and the log after it",
                 spare.index
@@ -215,8 +250,15 @@ pub(super) fn spare(node: &Path, small: &Small, named: &SnapshotMeta) -> Result<
             && older.index.saturating_add(1) >= small.first
             && older.cluster.incarnation() == named.cluster.incarnation()
     };
-    let listed = SnapshotDir::beside(node).list()?;
-    Ok(listed.into_iter().find(|older| goes_on(older) && damage(node, older).is_none()))
+    Ok(stored_snapshots(node)?.into_iter().find(|older| goes_on(older) && damage(node, older).is_none()))
+}
+
+/// Lists a node's snapshots, newest first. Their directory may be missing.
+pub(super) fn stored_snapshots(node: &Path) -> Result<Vec<SnapshotMeta>> {
+    match node.join(SNAPSHOTS_DIR).try_exists() {
+        Ok(false) => Ok(Vec::new()),
+        _ => SnapshotDir::beside(node).list(),
+    }
 }
 
 /// Verifies a snapshot file. Returns `None` if it is intact, `Some(Ok(_))` if it is corrupt, and `Some(Err(_))` if
@@ -230,7 +272,7 @@ pub(super) fn damage(node: &Path, meta: &SnapshotMeta) -> Option<Result<Error>> 
 }
 
 /// Returns the term of the last entry, or of the snapshot if no entries follow it.
-pub(super) fn last_term(view: &mut dyn View, small: &Small) -> Result<u64> {
+fn last_term(view: &mut dyn View, small: &Small) -> Result<u64> {
     let entries = view.entries(small.last, small.last.saturating_add(1))?;
     let named = small.snapshot.as_ref().map_or(0, |snapshot| snapshot.term);
     Ok(entries.last().map_or(named, |entry| entry.term))

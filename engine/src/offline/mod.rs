@@ -10,6 +10,9 @@ mod archived_log;
 mod cancel;
 mod check;
 mod continuity;
+mod incomplete;
+#[cfg(test)]
+mod incomplete_tests;
 mod numbering;
 mod rebuild;
 mod replay;

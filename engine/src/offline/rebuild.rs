@@ -51,6 +51,7 @@ pub struct RebuildOptions {
 /// Returns JSON with `directories`, `token`, `incarnation`, `snapshot_index`, `last_index`, `last_term`,
 /// `resume_index` (new entries come after it), `clock_behind` (see `numbering`) and `unconfirmed`. The last is the
 /// number of entries that the old log did not know to be committed; they are committed in the new cluster.
+/// `incomplete` is null, or `{problem, known_index}` if only a part of the directory could be used (see `incomplete`).
 ///
 /// Fails with `InvalidConfig`, `WrongDirectory` (`from` is not a valid source, or `into` is in use),
 /// `DirectoryInUse`, `CorruptData`, `FormatTooNew`, `StateDiverged`, `DiskFull` or `Storage`. On error, the new
@@ -135,6 +136,7 @@ fn create(mut source: Source, into: &Path, options: &RebuildOptions, token: &str
         "resume_index": source.start.index,
         "clock_behind": source.start.clock_behind,
         "unconfirmed": source.last.saturating_sub(source.commit),
+        "incomplete": source.shortfall.map(|one| json!({"problem": one.problem, "known_index": one.known_index})),
     }))
 }
 
@@ -295,7 +297,7 @@ fn build(
     }])?;
     let (mut next, mut number) = (meta.index.saturating_add(1), 1u64);
     let mut record = ClusterRecord { index: meta.index, cluster: cluster.clone() };
-    record.cluster.replaces_state = source.lost.is_none();
+    record.cluster.replaces_state = source.replaces_state();
     loop {
         cancel.check()?;
         let entries = source.entries(next)?;

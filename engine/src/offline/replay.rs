@@ -44,11 +44,19 @@ pub fn extract_replay(directory: &Path, from: ReplayFrom, state: &File, commands
     }
 
     let what = format!(
-        "{}: the running node compacts its log faster than it can be read; stop the node, or use a copy of the \
-         directory",
+        "{}: the running node compacts its log faster than it can be read; stop the node, or use a \
+         file system snapshot of the directory",
         directory.display()
     );
     Err(Error::not_done(ErrorCode::InvalidArgument, what))
+}
+
+fn with_advice_for_copy(error: Error) -> Error {
+    let mut error = without_remedy(error);
+    if error.code == ErrorCode::CorruptData {
+        error.message.push_str("; if this is a copy of a running node's directory, use the original instead");
+    }
+    error
 }
 
 struct Extraction<'a> {
@@ -65,8 +73,8 @@ impl Extraction<'_> {
             file.set_len(0).and_then(|()| file.rewind()).map_err(|e| self.not_written(&e))?;
         }
 
-        let mut log = open_view(log_dir)?;
-        let small = log.small()?;
+        let mut log = open_view(log_dir).map_err(with_advice_for_copy)?;
+        let small = log.small().map_err(with_advice_for_copy)?;
         let base = self.base(&small, from)?;
         match self.copy(&base, &mut *log, small.last) {
             Err(_) if self.was_pruned(&base, log_dir)? => Ok(None),

@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use super::archived_log::{ArchivedLog, End, Target};
-use super::check::{damage, last_term, must_be_backup, spare};
+use super::check::{damage, must_be_backup, read_log, spare};
+use super::incomplete::Incomplete;
 use super::numbering::Numbering;
 use super::token::Token;
 use super::Cancel;
@@ -13,7 +14,8 @@ use crate::core::{confirmed_copy, is_too_new, noted_applied, Context, EntryKind}
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::without_remedy;
-use crate::log::{find, open_view, outcome_files, DirectoryLock, SnapshotMeta, View};
+use crate::log::salvage::Run;
+use crate::log::{find, outcome_files, DirectoryLock, Identity, SnapshotMeta, View};
 use crate::snapshots::{open_backup, SnapshotDir, SnapshotReader};
 
 /// The number of entries read per batch.
@@ -22,7 +24,17 @@ const PART: u64 = 64;
 /// The entries that the new cluster replays.
 enum OldLog {
     Directory(Box<dyn View>),
+    /// An incomplete directory may have no entries after its snapshot.
+    Incomplete(Option<Run>),
     Archive(ArchivedLog),
+}
+
+/// Why only a part of a directory is used.
+pub(super) struct Shortfall {
+    /// What keeps the directory from being read as a whole.
+    pub problem: String,
+    /// The index that its log is known to have reached.
+    pub known_index: u64,
 }
 
 pub(super) struct Source {
@@ -45,6 +57,7 @@ pub(super) struct Source {
     pub left_out: Option<u64>,
     /// The index and term at which the new cluster starts.
     pub start: Numbering,
+    pub shortfall: Option<Shortfall>,
     log: Option<OldLog>,
     /// Prevents the node from starting while its directory is read.
     _lock: Option<DirectoryLock>,
@@ -99,6 +112,7 @@ impl Source {
             start: token.numbering(index, term)?,
             snapshot: meta,
             state: Some(state),
+            shortfall: None,
             log: None,
             _lock: None,
         })
@@ -108,8 +122,21 @@ impl Source {
         let log_dir = find(path)?;
         let node = log_dir.parent().unwrap_or(path);
         let lock = DirectoryLock::acquire(node)?;
-        let mut log = open_view(&log_dir)?;
-        let small = log.small()?;
+        let mut source = match Self::whole_directory(node, &log_dir, token) {
+            Err(problem) if problem.code == ErrorCode::CorruptData => {
+                Self::incomplete_directory(node, &log_dir, token, problem)?
+            }
+            whole => whole?,
+        };
+        if source.snapshot.has_file {
+            source.state = Some(SnapshotDir::beside(node).open_reader(&source.snapshot)?);
+        }
+        source.applied = source.applied.max(noted_applied(&outcome_files::Page::outcomes(&log_dir).read()));
+        Ok(Source { _lock: Some(lock), ..source })
+    }
+
+    fn whole_directory(node: &Path, log_dir: &Path, token: &Token) -> Result<Self> {
+        let (log, small, last_term) = read_log(log_dir)?;
         let known = small.cluster.cluster.clone();
         let (Some(named), Some(lost), true) =
             (&small.snapshot, small.identity.incarnation, known.incarnation().is_some())
@@ -123,40 +150,50 @@ impl Source {
             let error = error?;
             snapshot = spare(node, &small, named)?.ok_or(error)?;
         }
-        let diverged = outcome_files::diverged_at(&log_dir).or(outcome_files::suspect(&log_dir));
-        if let Some(index) = diverged.filter(|index| *index <= snapshot.index) {
-            let what = format!(
-                "the state of this node diverged from that of the others at index {index}, and its snapshot \
-                 contains that state; recover from another directory"
-            );
-            return Err(Error::storage(ErrorCode::StateDiverged, node, what).with_index(index));
-        }
-        let releases = &small.identity.releases;
-        if releases.is_invalid() && snapshot.index > releases.since_index {
-            let what = "a new release made this node's state differ from the majority's, and its snapshot may contain \
-                 that state; recover from another directory. If none is left, first start that release here with \
-                 changed_code=\"report\"";
-            return Err(Error::storage(ErrorCode::StateDiverged, node, what));
-        }
-        let noted = noted_applied(&outcome_files::Page::outcomes(&log_dir).read());
-        let applied = named.index.max(noted);
-        let start = token.numbering(small.last.max(known.resume_index), small.hard_state.term)?;
-        let state = if snapshot.has_file { Some(SnapshotDir::beside(node).open_reader(&snapshot)?) } else { None };
+        must_not_have_diverged(node, log_dir, &small.identity, &snapshot)?;
         Ok(Source {
-            last_term: last_term(&mut *log, &small)?,
+            last_term,
+            start: token.numbering(small.last.max(known.resume_index), small.hard_state.term)?,
             known,
             cluster_id: small.identity.cluster_id,
             lost: Some(lost),
             last: small.last,
             commit: small.hard_state.commit,
-            applied,
+            applied: named.index,
             left_out: None,
-            start,
             snapshot,
-            state,
+            state: None,
+            shortfall: None,
             log: Some(OldLog::Directory(log)),
-            _lock: Some(lock),
+            _lock: None,
         })
+    }
+
+    /// Uses the newest state that the directory provably holds. Fails with `problem` if there is none.
+    fn incomplete_directory(node: &Path, log_dir: &Path, token: &Token, problem: Error) -> Result<Self> {
+        let Some(found) = Incomplete::read(node, log_dir)? else { return Err(problem) };
+        must_not_have_diverged(node, log_dir, &found.identity, &found.snapshot)?;
+        Ok(Source {
+            start: token.numbering(found.known_index.max(found.known.resume_index), found.known_term)?,
+            known: found.known,
+            cluster_id: found.identity.cluster_id,
+            lost: found.identity.incarnation,
+            last: found.last,
+            last_term: found.last_term,
+            commit: found.commit,
+            applied: found.snapshot.index,
+            left_out: None,
+            snapshot: found.snapshot,
+            state: None,
+            shortfall: Some(Shortfall { problem: without_remedy(problem).message, known_index: found.known_index }),
+            log: Some(OldLog::Incomplete(found.run)),
+            _lock: None,
+        })
+    }
+
+    /// Whether a durable state machine may be ahead of this source, so that its state must be replaced.
+    pub fn replaces_state(&self) -> bool {
+        self.lost.is_none() || (self.shortfall.is_some() && self.snapshot.has_file)
     }
 
     /// Omits the command at `index`, which no state machine was able to apply.
@@ -197,8 +234,10 @@ impl Source {
         if from == new_last {
             return Ok(vec![Entry { index: from, term: self.start.term, ..Entry::default() }]);
         }
+        let high = self.last.saturating_add(1).min(from.saturating_add(PART));
         let entries = match log {
-            OldLog::Directory(log) => log.entries(from, self.last.saturating_add(1).min(from.saturating_add(PART)))?,
+            OldLog::Directory(log) => log.entries(from, high)?,
+            OldLog::Incomplete(run) => run.as_ref().map_or(Ok(Vec::new()), |run| (run.read)(from, high))?,
             OldLog::Archive(log) => log.entries(from, self.last)?,
         };
         if entries.first().is_none_or(|entry| entry.index != from) {
@@ -214,6 +253,26 @@ impl Source {
         }
         entries.into_iter().map(|entry| kept(entry, self.left_out)).collect()
     }
+}
+
+/// Fails if the snapshot may hold a state that differs from that of the other members.
+fn must_not_have_diverged(node: &Path, log_dir: &Path, identity: &Identity, snapshot: &SnapshotMeta) -> Result<()> {
+    let diverged = outcome_files::diverged_at(log_dir).or(outcome_files::suspect(log_dir));
+    if let Some(index) = diverged.filter(|index| *index <= snapshot.index) {
+        let what = format!(
+            "the state of this node diverged from that of the others at index {index}, and its snapshot contains that \
+             state; recover from another directory"
+        );
+        return Err(Error::storage(ErrorCode::StateDiverged, node, what).with_index(index));
+    }
+    if identity.releases.is_invalid() && snapshot.index > identity.releases.since_index {
+        let what =
+            "a new release made this node's state differ from the majority's, and its snapshot may contain that \
+             state; recover from another directory. If none is left, first start that release here with \
+             changed_code=\"report\"";
+        return Err(Error::storage(ErrorCode::StateDiverged, node, what));
+    }
+    Ok(())
 }
 
 /// Converts an entry for the new log. Commands, sessions, versions, library formats and quotas are kept. The

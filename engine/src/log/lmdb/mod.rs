@@ -15,6 +15,7 @@ pub(super) mod page;
 pub(super) mod pages;
 pub(super) mod proof;
 mod reader;
+pub(super) mod salvage;
 mod shared;
 #[cfg(test)]
 mod tests;

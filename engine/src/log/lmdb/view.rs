@@ -77,7 +77,7 @@ fn small_records(pages: &PageFile, newest: &Newest) -> Result<SmallRecords> {
 }
 
 /// Returns the entries `low..high`, or none if they have since been compacted.
-fn some_entries(pages: &PageFile, newest: &Newest, low: u64, high: u64) -> Result<Vec<Entry>> {
+pub(super) fn some_entries(pages: &PageFile, newest: &Newest, low: u64, high: u64) -> Result<Vec<Entry>> {
     let mut entries = Entries::default();
     let mut expected = low;
     pages::scan(pages, &newest.root.main, &record::entry_key(low), &mut |key, value| {

@@ -85,7 +85,7 @@ pub(crate) fn frames(
 }
 
 /// Returns the header of a segment's first frame, if that frame is intact.
-fn head(file: &SegmentFile) -> Result<Option<FrameHeader>> {
+pub(super) fn head(file: &SegmentFile) -> Result<Option<FrameHeader>> {
     let mut walk = Walk::new(file);
     Ok(walk.frame(0)?.ok().map(|frame| frame.header).filter(|header| header.first_of_segment))
 }

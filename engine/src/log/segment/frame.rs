@@ -87,6 +87,13 @@ impl Claim {
     }
 }
 
+/// Whether `header` was written as the frame after `previous`, whose checksum is `crc`. Either of two sets of fields
+/// shows that, so one of them may be damaged.
+pub(super) fn begins_as_successor(header: &[u8], previous: &FrameHeader, crc: u32) -> bool {
+    let has_number = Claim::of(header).is_some_and(|claim| Some(claim.number) == previous.number.checked_add(1));
+    has_number || (u32_at(header, 4) == Some(previous.generation) && u32_at(header, 32) == Some(crc))
+}
+
 /// A frame with a valid checksum. Its position in the chain has not been verified.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame<'b> {

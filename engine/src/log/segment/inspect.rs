@@ -6,6 +6,7 @@
 //! (S9, segment frames).
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use crate::entry::{Entries, Entry};
 use crate::error::Result;
@@ -20,6 +21,8 @@ use super::reader::Block;
 
 /// How many times to walk the chain before reporting corruption.
 const TRIES: usize = 100;
+/// A log that has had no commit for this long is not walked again, because each walk reads all of it.
+const QUIET_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) struct SegmentView {
     log_dir: PathBuf,
@@ -28,9 +31,11 @@ pub(crate) struct SegmentView {
 
 impl SegmentView {
     pub(crate) fn open(log_dir: &Path) -> Result<Self> {
+        let (began, durable) = (Instant::now(), NumberFile::newest(log_dir));
         let mut found = look(log_dir);
-        for _ in 1..TRIES {
-            if found.is_ok() {
+        for attempt in 1..TRIES {
+            let is_unchanged = attempt > 2 && began.elapsed() > QUIET_TIME && NumberFile::newest(log_dir) == durable;
+            if found.is_ok() || is_unchanged {
                 break;
             }
             found = look(log_dir);

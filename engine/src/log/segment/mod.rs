@@ -38,6 +38,7 @@ mod pieces;
 mod pool;
 mod reader;
 mod replay;
+pub(super) mod salvage;
 mod segment_file;
 mod shared;
 #[cfg(test)]

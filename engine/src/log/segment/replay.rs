@@ -19,13 +19,15 @@ use super::frame::{records, Frame, FrameHeader, Record, HEADER};
 pub(crate) struct Replay {
     /// Whether to also verify the payload checksum of each entry.
     deep: bool,
-    small: SmallRecords,
-    locations: EntryLocations,
+    /// Whether compacted entries stay in `locations`, for as long as their frames have been read.
+    keeps_compacted: bool,
+    pub(super) small: SmallRecords,
+    pub(super) locations: EntryLocations,
     /// The data size in bytes of each entry in `locations`.
     sizes: VecDeque<u32>,
     /// (index, term) at which each term begins, covering at least all of `locations`.
-    terms: Vec<(u64, u64)>,
-    last: Option<FrameHeader>,
+    pub(super) terms: Vec<(u64, u64)>,
+    pub(super) last: Option<FrameHeader>,
     /// Collects notes on session entries, if the caller asked for them.
     pub(crate) session_notes: Option<SessionNotes>,
 }
@@ -33,6 +35,10 @@ pub(crate) struct Replay {
 impl Replay {
     pub(crate) fn new(deep: bool) -> Self {
         Replay { deep, ..Replay::default() }
+    }
+
+    pub(super) fn keeping_compacted() -> Self {
+        Replay { keeps_compacted: true, ..Replay::default() }
     }
 
     /// Applies the frame found at `offset` in its segment.
@@ -62,9 +68,11 @@ impl Replay {
             self.cut(header.last.saturating_add(1));
         }
         self.follows(&header)?;
-        let gone = header.first.saturating_sub(self.locations.first());
-        self.sizes.drain(..usize::try_from(gone).unwrap_or(usize::MAX).min(self.sizes.len()));
-        self.locations.drop_below(header.first);
+        if !self.keeps_compacted {
+            let gone = header.first.saturating_sub(self.locations.first());
+            self.sizes.drain(..usize::try_from(gone).unwrap_or(usize::MAX).min(self.sizes.len()));
+            self.locations.drop_below(header.first);
+        }
         self.last = Some(header);
         Ok(())
     }
