@@ -2935,7 +2935,9 @@ raftify_status raftify_inspect(const char *dir,
  * "voters", "learners", "members": {id: addr} and "version". A backup adds "size", "sessions" and "head".
  * If the state starts with a MessagePack bin 32 value, "head" is that value in hexadecimal; otherwise it
  * is null. A directory adds "node_id", "commit", "snapshot": {"index", "size"} or null, and
- * "notes": [strings].
+ * "notes": [strings]. Since 0.8.0, an incomplete directory, such as a copy of a running node's, can have
+ * "recoverable". It describes the part that raftify_rebuild would use with the same keys, and adds
+ * "known_index", which the log is known to have reached.
  *
  * path: a data directory, a log_dir that contains exactly one, or a backup; UTF-8, borrowed for the
  *   call.
@@ -3014,7 +3016,9 @@ raftify_status raftify_extract_replay(const char *path,
  *   "token", "incarnation", "snapshot_index", "last_index", "last_term", "resume_index",
  *   "clock_behind", "unconfirmed"}. New entries come after "resume_index", which is derived from the system
  *   clock; "clock_behind" means that the data was ahead of that clock. "unconfirmed" is the number of
- *   entries that the old directory did not know to be committed.
+ *   entries that the old directory did not know to be committed. Since 0.8.0, "incomplete" is null, or
+ *   {"problem", "known_index"} if the directory is incomplete, as a copy of a running node's can be. Any
+ *   writes after "last_index" are then lost, so tell the operator.
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
