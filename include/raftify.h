@@ -1214,6 +1214,7 @@ struct raftify_config *raftify_config_new(void);
  *   code_changed_at               0          last index that other code applied: see below
  *   code_checked_at               0          last index at which a replay is checked: see below
  *   code_id                       0          number that identifies the application's release: see below
+ *   store_code_id                 0          number that identifies the code: see raftify_apply_doubtful
  *   code_edits                    -          what this release has edited: see below
  *   canary                        false      hold this node back if its release differs: see below
  *   code_error                    -          reported as the status's "error": see below
@@ -2123,6 +2124,26 @@ raftify_status raftify_apply_result(struct raftify_node *node,
                                     const uint8_t *data,
                                     size_t len,
                                     struct raftify_error **error);
+
+/**
+ * Marks the failure of one command as doubtful, before its APPLY is answered. Use it if the process may have caused
+ * the failure instead of the command, as with a closed connection. Report the failure in the answer as usual, and do not
+ * deliver it to the proposer yourself.
+ *
+ * The proposer gets the failure once the other voters have failed too, and otherwise an unknown outcome. If the command
+ * succeeds on a voter with the same "code_id" and "store_code_id", this node stops with RAFTIFY_ERR_STATE_DIVERGED, and
+ * applies the command again at its next start.
+ *
+ * request: the record's token.
+ * index: the index of the command's entry.
+ * error: optional; receives an error object on failure.
+ * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
+ *   Since: 0.8.0.
+ */
+raftify_status raftify_apply_doubtful(struct raftify_node *node,
+                                      uint64_t request,
+                                      uint64_t index,
+                                      struct raftify_error **error);
 
 /**
  * Writes the next chunk of the state in response to SNAPSHOT. Chunks can have any size, but 64 KiB or
