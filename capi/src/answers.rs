@@ -221,6 +221,35 @@ pub unsafe extern "C" fn raftify_apply_result(
     }
 }
 
+/// Marks the failure of one command as doubtful, before its APPLY is answered. Use it if the process may have caused
+/// the failure instead of the command, as with a closed connection. Report the failure in the answer as usual, and do not
+/// deliver it to the proposer yourself.
+///
+/// The proposer gets the failure once the other voters have failed too, and otherwise an unknown outcome. If the command
+/// succeeds on a voter with the same "code_id" and "store_code_id", this node stops with RAFTIFY_ERR_STATE_DIVERGED, and
+/// applies the command again at its next start.
+///
+/// request: the record's token.
+/// index: the index of the command's entry.
+/// error: optional; receives an error object on failure.
+/// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
+///   Since: 0.8.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_apply_doubtful(
+    node: *mut NodeHandle,
+    request: u64,
+    index: u64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(node, error, |node| {
+            node.open().check(request, Kind::Apply)?;
+            node.node().answer(MachineAnswer::Doubtful { index })
+        })
+    }
+}
+
 /// Writes the next chunk of the state in response to SNAPSHOT. Chunks can have any size, but 64 KiB or
 /// more works best.
 ///

@@ -152,6 +152,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   code_changed_at               0          last index that other code applied: see below
 ///   code_checked_at               0          last index at which a replay is checked: see below
 ///   code_id                       0          number that identifies the application's release: see below
+///   store_code_id                 0          number that identifies the code: see raftify_apply_doubtful
 ///   code_edits                    -          what this release has edited: see below
 ///   canary                        false      hold this node back if its release differs: see below
 ///   code_error                    -          reported as the status's "error": see below

@@ -77,6 +77,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_apply_told_packed(n, 1, null(), 0, e);
         raftify_skip_query(n, 1, e);
         raftify_apply_result(n, 1, 1, d, 1, e);
+        raftify_apply_doubtful(n, 1, 1, e);
         raftify_snapshot_chunk(n, 1, d, 1, e);
         raftify_snapshot_done(n, 1, 0, null(), 0, e);
         raftify_restore_read(n, 1, 0, buffer.as_mut_ptr(), 4, &mut size, e);

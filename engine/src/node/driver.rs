@@ -122,6 +122,8 @@ struct Driver {
     /// The state of the disk that was last logged.
     disk_state: DiskState,
     backups: backups::Backups,
+    /// The snapshot request whose state is written, but includes a doubtful rejection (S17, divergence).
+    delayed_snapshot: Option<u64>,
     /// Set while a closing node waits for its commands or its open transaction: when it began to close, and its timeout.
     draining: Option<(Instant, Duration)>,
     /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
@@ -277,6 +279,7 @@ impl Driver {
             tasks: Default::default(),
             disk_state: DiskState::Ok,
             backups: Default::default(),
+            delayed_snapshot: None,
             draining: None,
             retiring: None,
             stop: None,
@@ -475,6 +478,9 @@ impl Driver {
         }
         self.watch_members();
         self.log_disk_state();
+        if let Some(id) = self.delayed_snapshot.take() {
+            self.complete_snapshot(id, Ok(()));
+        }
         self.backups.tick(&mut self.core);
         self.keep_log_for_archivers();
         let waiters = &self.waiters;

@@ -38,8 +38,6 @@ impl Core {
         if self.local.has_invalid_state() {
             return;
         }
-        self.consensus.step_down();
-        self.out.events.push(Event::StateDiverged { node_id: self.local.id, index });
         let languages = languages(&self.local, &self.peers).map_or_else(String::new, |them| {
             format!(". A possible cause is that {them}: start all members with the same version")
         });
@@ -48,6 +46,12 @@ impl Core {
              is not deterministic (time, randomness, a file, a version), then {}{languages}",
             remedy(index, self.consensus.snapshot_index(), self.pipeline.is_durable())
         );
+        self.stop_as_diverged(index, text);
+    }
+
+    pub(super) fn stop_as_diverged(&mut self, index: u64, text: String) {
+        self.consensus.step_down();
+        self.out.events.push(Event::StateDiverged { node_id: self.local.id, index });
         self.fail(Error::new(ErrorCode::StateDiverged, Committed::Unknown, text).with_index(index));
     }
 

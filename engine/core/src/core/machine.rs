@@ -103,6 +103,7 @@ impl Core {
                     for &(index, _, name) in &batch.named {
                         self.snapshots.record_result(index, name, || Some(batch.outcome(index)));
                     }
+                    self.open_doubts(&batch);
                     self.requests.batch_applied(batch, is_told);
                     self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);
                 })
@@ -115,6 +116,12 @@ impl Core {
                     self.requests.command_applied(&self.local, early);
                 })
             }
+            MachineAnswer::Doubtful { index } => {
+                if self.pipeline.applied() < index && index <= self.pipeline.queued() {
+                    self.doubts.announce(&self.local, index);
+                }
+                Ok(())
+            }
             MachineAnswer::QuerySkipped { id } => {
                 self.queries.skipped(&self.local, &mut self.requests, id);
                 Ok(())
@@ -126,6 +133,7 @@ impl Core {
             MachineAnswer::Restored { id } => self.pipeline.finish_restore(id).map(|index| {
                 self.requests.state_changed(Changed::All);
                 self.divergence.restored();
+                self.drop_doubts();
                 self.review_canary();
                 if self.pipeline.suspect.is_some_and(|suspect| suspect <= index) {
                     // This state came from the other nodes, which have applied the suspect command.
@@ -162,6 +170,7 @@ impl Core {
         self.stop_on_error(result);
         self.pass_skips();
         self.snapshots.note_snapshot_digest(&self.pipeline);
+        self.answer_doubts_soon();
     }
 
     /// Handles the application's result for this query. The result is dropped if no caller is waiting for it.

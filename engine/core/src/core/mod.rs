@@ -7,6 +7,7 @@ mod closing;
 mod cluster;
 mod committed;
 mod divergence;
+mod doubts;
 mod forward;
 mod graceful_stop;
 mod handover;
@@ -41,6 +42,7 @@ use crate::canary::Canary;
 use crate::consensus::Consensus;
 use crate::disk::Disk;
 use crate::divergence::compare::Divergence;
+use crate::divergence::doubts::Doubts;
 use crate::failover::Failover;
 use crate::graceful_stop::GracefulStop;
 use crate::library_format::FormatProposal;
@@ -102,6 +104,7 @@ pub struct Core {
     pub(crate) program: Program,
     pub(crate) format_proposal: FormatProposal,
     pub(crate) divergence: Divergence,
+    pub(crate) doubts: Doubts,
     pub(crate) checks: Checks,
     pub(crate) repairs: Repairs,
     pub(crate) canary: Canary,

@@ -20,6 +20,7 @@ impl Core {
             }
             self.peers.receive_report(&self.local, from, report);
             self.observe_members();
+            self.answer_doubts_soon();
             if self.peers.is_stopping(from) {
                 self.transfers.abort_transfer_to(&mut self.consensus, from);
             }
@@ -69,13 +70,16 @@ impl Core {
             ..MemberReport::default()
         };
 
+        let doubt_reports: Vec<_> = self.local.cluster.member_ids().map(|id| (id, self.doubt_report(id))).collect();
+
         let Core { local, consensus, peers, out, .. } = self;
         let releases_voters = consensus.is_leader() && releases_members(local, consensus, peers, !report.is_stopping);
-        for id in local.cluster.member_ids() {
+        for (id, doubts) in doubt_reports {
             let releases = releases_voters || (consensus.is_leader() && local.cluster.is_learner(id));
             let released = peers.report(id).filter(|theirs| theirs.is_stopping && releases);
             let released_start = released.map_or(0, |theirs| theirs.start);
-            peers.send_report(local, consensus, out, id, MemberReport { released_start, ..report.clone() });
+            let doubts = Some(Box::new(doubts));
+            peers.send_report(local, consensus, out, id, MemberReport { released_start, doubts, ..report.clone() });
         }
     }
 

@@ -16,6 +16,7 @@ use crate::compatibility::check_own_format;
 use crate::consensus::election_timer::ElectionTimer;
 use crate::consensus::Consensus;
 use crate::divergence::compare::Divergence;
+use crate::divergence::doubts::Doubts;
 use crate::divergence::restart;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
@@ -237,6 +238,7 @@ impl Core {
             program,
             format_proposal: Default::default(),
             divergence: Divergence::new(start),
+            doubts: Doubts::new(options.diverged_at.or(options.suspect), log.last_index),
             checks: Checks::new(commit_index),
             repairs: Default::default(),
             canary: Canary::new(log.last_index),

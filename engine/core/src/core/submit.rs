@@ -123,6 +123,9 @@ impl Core {
                 self.requests.answer(token, self.program.held_back(&self.local).map_or(Ok(Reply::Done), Err));
             }
             Request::Snapshot => {
+                if let Some(error) = self.final_snapshot_error() {
+                    return self.requests.answer(token, Err(error));
+                }
                 self.snapshots.ask(self.requests.next_number());
                 self.requests.accept(&self.local, token, Operation::Snapshot, timeout);
             }

@@ -72,6 +72,7 @@ impl Core {
         self.peers.forget_idle_unknown(&self.local, &mut self.out);
         self.peers.report_hearsay(&self.local, &self.consensus, &mut self.out);
         self.promote_learners();
+        self.doubts.tick(&self.local);
         let judgement =
             self.divergence.report_outcomes(&self.local, &self.consensus, &self.peers, &self.pipeline, &mut self.out);
         self.follow_judgement(judgement);
@@ -90,6 +91,7 @@ impl Core {
 
     /// Returns all actions that result from the inputs since the last call.
     pub fn poll(&mut self) -> Actions {
+        self.settle_doubts();
         if self.local.failed.is_none() {
             if known_bugs::on(Bug::CommitsEntriesOfOldTerms) && self.consensus.is_leader() {
                 self.consensus.commit_too_much();

@@ -14,7 +14,8 @@
 //!
 //! Reports are sent on every tick until they are answered, so a lost message costs one tick. A new leader
 //! starts from scratch. Where either node does not know its sums, reports list the outcomes themselves (see
-//! `recent_outcomes`). See `restart` for how a node that was stopped here resumes.
+//! `recent_outcomes`). See `restart` for how a node that was stopped here resumes, and `doubts` for the outcomes that
+//! are compared only later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,7 +72,7 @@ impl Compared {
     /// Compares the outcomes that a report lists with `ours`, except those up to the latest repair.
     fn compare_listed(&mut self, report: &DigestReport, ours: &ResultDigest, repair_index: u64, now: Micros) {
         let after = report.outcomes_after.max(ours.recent().complete_after()).max(repair_index);
-        let upto = report.outcomes_upto.min(ours.applied());
+        let upto = report.outcomes_upto.min(ours.comparable());
         if after >= upto || self.differs.is_some() {
             return;
         }
@@ -137,7 +138,7 @@ impl Divergence {
     fn unlisted(&self, digest: &ResultDigest) -> Option<(u64, u64)> {
         let first = self.listed_upto.max(digest.recent().complete_after());
         let gaps = [digest.gap_after(), self.leader_gap_after].into_iter().flatten();
-        let ranges = gaps.map(|after| (after.max(first), digest.window_end(after).min(digest.applied())));
+        let ranges = gaps.map(|after| (after.max(first), digest.window_end(after).min(digest.comparable())));
         ranges.filter(|(after, upto)| after < upto).min()
     }
 
@@ -225,13 +226,13 @@ impl Divergence {
         let mut answer = DigestAnswer {
             term,
             state: report.state,
-            listed_upto: Some(report.outcomes_upto.min(pipeline.result_digest.applied())),
+            listed_upto: Some(report.outcomes_upto.min(pipeline.result_digest.comparable())),
             gap_after: pipeline.result_digest.gap_after(),
             ..Default::default()
         };
         compared.compare_listed(report, &pipeline.result_digest, local.cluster.repair_index(), local.now);
         for mark in report.sums.iter().take(MARKS) {
-            if mark.index > pipeline.result_digest.applied() || mark.index < compared.upto {
+            if mark.index > pipeline.result_digest.comparable() || mark.index < compared.upto {
                 continue;
             }
             match pipeline.result_digest.sum_at(mark.index).filter(|_| mark.index >= local.cluster.repair_index()) {

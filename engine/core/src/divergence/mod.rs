@@ -2,4 +2,6 @@
 //! (S17 divergence).
 
 pub(super) mod compare;
+pub(super) mod doubts;
 pub(super) mod restart;
+pub(super) mod votes;

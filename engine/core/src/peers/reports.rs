@@ -90,7 +90,9 @@ impl PeerTable {
         };
         let is_news = |last: &MemberReport| match to == consensus.leader_id() {
             true => *last != report,
-            false => for_all(last) != for_all(&report) || last.release != report.release,
+            false => {
+                for_all(last) != for_all(&report) || last.release != report.release || last.doubts != report.doubts
+            }
         };
         let is_due = self.reports.sent.get(&to).is_none_or(|(last, at)| is_news(last) || !local.is_recent(*at));
         // The leader must also learn that only the connection for heartbeats is up.

@@ -45,6 +45,7 @@ mod timeouts;
 pub(super) mod watches;
 #[cfg(test)]
 mod watches_tests;
+mod withheld;
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -61,6 +62,7 @@ use operation::{Operation, SessionCommand};
 use own_session::OwnSession;
 use pending::{Pending, PendingBytes, PendingRequests, RequestState, Source};
 use watches::Watches;
+use withheld::WithheldRejections;
 
 /// The token for this node's internal requests, whose completions are discarded.
 pub(crate) const INTERNAL_TOKEN: Token = Token::MAX;
@@ -79,6 +81,7 @@ pub(crate) struct Requests {
     /// Requests that retried a session command while its first entry is still being applied. The key is the
     /// index of that first entry, whose outcome answers them all.
     duplicates: BTreeMap<u64, Vec<u64>>,
+    withheld: WithheldRejections,
     watches: Watches,
     /// The number of unfinished queries. While it is zero, reads need not be distinguished from queries.
     query_count: usize,
@@ -212,6 +215,7 @@ impl Requests {
         self.release_later();
         self.own.resume();
         self.end_overdue_graces(local, consensus, peers);
+        self.end_overdue_withheld(local);
     }
 
     pub(crate) fn abandon(&mut self, local: &Local, token: Token, error: Error) {
@@ -290,10 +294,10 @@ impl Requests {
     }
 
     /// Completes a pending request with this result, unless it is an at-most-once command that should be
-    /// retried.
+    /// retried, or the result is a doubtful rejection.
     pub(crate) fn complete(&mut self, request: u64, result: Result<Reply>) {
         let result = match result {
-            Err(error) => match self.attempt_failed(request, error) {
+            Err(error) => match self.unless_withheld(request, error).and_then(|it| self.attempt_failed(request, it)) {
                 Some(error) => Err(error),
                 None => return,
             },

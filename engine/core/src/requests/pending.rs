@@ -22,6 +22,8 @@ pub(crate) enum RequestState {
     Queued,
     /// The request's entry is applied, and the request waits for its effect.
     AwaitingEffect,
+    /// The request's command was rejected here, and the other voters have yet to confirm that.
+    Withheld,
 }
 
 /// Where a command has come from, on the node that accepted it (S39, admission).

@@ -22,6 +22,8 @@ impl Requests {
         }
         for DecidedRequest { request, index, term, how } in built.decided.drain(..) {
             let result = match how {
+                // This entry is a retry, and an earlier one has had its outcome.
+                _ if self.is_withheld(request) => continue,
                 SessionDecision::Opened(session) if self.own_session_opened(request, session) => continue,
                 SessionDecision::Opened(session) => Ok(Reply::Session(session)),
                 SessionDecision::Closed => Ok(Reply::Done),

@@ -14,7 +14,7 @@ fn is_unsettled(pending: &Pending, term: u64) -> bool {
     match pending.state {
         RequestState::Forwarded { term: sent } => sent < term,
         RequestState::Appended { term: at, committed, .. } => at < term && !committed,
-        RequestState::Unsent | RequestState::Queued | RequestState::AwaitingEffect => false,
+        RequestState::Unsent | RequestState::Queued | RequestState::AwaitingEffect | RequestState::Withheld => false,
     }
 }
 

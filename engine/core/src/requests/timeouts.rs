@@ -2,6 +2,7 @@
 
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
+use super::withheld::UNCONFIRMED;
 use super::{fate, Requests};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
@@ -48,6 +49,7 @@ fn why_late(pending: &Pending, committed: Committed) -> &'static str {
         }
     }
     match (&pending.operation, committed) {
+        _ if pending.state == RequestState::Withheld => UNCONFIRMED,
         (Operation::Query(_), _) if pending.state == RequestState::AwaitingEffect => {
             "this node's application received it, but has not replied"
         }

@@ -19,6 +19,7 @@ mod recent_outcomes;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::types::machine::outcome_digest;
 use notes::{DigestNotes, DigestPoint};
 use recent_outcomes::RecentOutcomes;
 
@@ -47,6 +48,8 @@ pub(crate) struct ResultDigest {
     /// The index after which the sums are unknown, to the end of its window.
     gap_after: Option<u64>,
     recent: RecentOutcomes,
+    /// The first outcome that is not compared yet, because it is in doubt.
+    withheld_from: Option<u64>,
 }
 
 fn mix(sum: u64, index: u64, digest: u64) -> u64 {
@@ -70,6 +73,7 @@ impl ResultDigest {
             ends: BTreeMap::new(),
             gap_after: None,
             recent: RecentOutcomes::default(),
+            withheld_from: None,
         };
         digest.restored(applied, sum);
         digest
@@ -116,6 +120,26 @@ impl ResultDigest {
         self.applied
     }
 
+    pub fn withhold_from(&mut self, index: Option<u64>) {
+        self.withheld_from = index;
+    }
+
+    /// The last index whose outcome may be compared with other nodes.
+    pub fn comparable(&self) -> u64 {
+        self.withheld_from.map_or(self.applied, |index| index.saturating_sub(1).min(self.applied))
+    }
+
+    /// Returns whether the command at this index raised, or `None` if that is not known yet, or not any more.
+    pub fn was_rejected(&self, index: u64) -> Option<bool> {
+        let (previous, rejection) = (index.checked_sub(1)?, outcome_digest(Err(())));
+        if self.recent.complete_after() < index && index <= self.applied {
+            return Some(self.recent.between(previous, index).any(|outcome| outcome.sum == rejection));
+        }
+        // The sums of a durable state machine reach back before this start.
+        let before = if index == self.window_start(index) { 0 } else { self.sum_at(previous)? };
+        Some(self.sum_at(index)? == mix(before, index, rejection))
+    }
+
     pub fn gap_after(&self) -> Option<u64> {
         self.gap_after
     }
@@ -147,6 +171,7 @@ impl ResultDigest {
         self.known_from = index;
         self.gap_after = sum.is_none().then_some(index);
         self.recent = RecentOutcomes::starting_after(index);
+        self.withheld_from = None;
         match sum {
             Some(sum) => self.events.push_back(DigestPoint { index, sum }),
             None => self.known_from = self.window_end(index).saturating_add(1),
@@ -217,14 +242,15 @@ impl ResultDigest {
     }
 
     /// Returns the sums that a follower reports: those at window ends after `from`, at most
-    /// `limit`, and then the present one.
+    /// `limit`, and then the newest comparable one.
     pub fn marks_after(&self, from: u64, limit: usize) -> Vec<DigestPoint> {
         let ends =
             self.ends.range(from.saturating_add(1)..).map(|(index, sum)| DigestPoint { index: *index, sum: *sum });
-        let mut marks: Vec<DigestPoint> = ends.take(limit).collect();
-        if let Some(sum) = self.sum.filter(|_| self.applied > from && marks.len() < limit) {
-            if marks.last().is_none_or(|mark| mark.index < self.applied) {
-                marks.push(DigestPoint { index: self.applied, sum });
+        let newest = self.comparable();
+        let mut marks: Vec<DigestPoint> = ends.take_while(|end| end.index <= newest).take(limit).collect();
+        if let Some(sum) = self.sum_at(newest).filter(|_| newest > from && marks.len() < limit) {
+            if marks.last().is_none_or(|mark| mark.index < newest) {
+                marks.push(DigestPoint { index: newest, sum });
             }
         }
         marks
@@ -258,7 +284,6 @@ impl ResultDigest {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::types::machine::outcome_digest;
 
     pub const RAISED: u64 = 1;
 
@@ -328,6 +353,27 @@ pub(super) mod tests {
             assert_eq!(ours.first_difference(19, from, &marks), (10, first), "{theirs:?}");
             let (from, marks) = ours.details(19);
             assert_eq!(other.first_difference(19, from, &marks), (10, first), "{theirs:?}");
+        }
+    }
+
+    #[test]
+    fn withheld_outcomes_are_not_reported() {
+        let mut digest = node(35, &[3, 24]);
+        digest.withhold_from(Some(24));
+        assert_eq!(digest.marks_after(0, 9), node(23, &[3]).marks_after(0, 9));
+        assert_eq!(digest.marks_after(23, 9), []);
+    }
+
+    #[test]
+    fn single_outcomes_are_known_after_a_restart_with_notes_but_not_before_a_snapshot() {
+        let raised = [3, 10, 11, 19];
+        let running = node(25, &raised);
+        let resumed = ResultDigest::resumed(10, 25, &running.notes()).unwrap();
+        let restored = ResultDigest::new(10, 25, running.sum_at(25));
+        for index in 1..=26 {
+            let expected = (index <= 25).then(|| raised.contains(&index));
+            let found = [&running, &resumed, &restored].map(|digest| digest.was_rejected(index));
+            assert_eq!(found, [expected, expected, None], "{index}");
         }
     }
 

@@ -285,6 +285,8 @@ settings! {
     code_checked_at: u64 = 0, number;
     /// Identifies the application's release, or is 0 (S48, canary).
     code_id: u64 = 0, number;
+    /// Identifies the code of a state machine without a `code_id`, for its doubtful rejections (S17, divergence).
+    store_code_id: u64 = 0, number;
     /// A sentence that names the edits since the node's previous release, for the error of a canary.
     code_edits: String = String::new(), code;
     /// Whether the node is held back if its state differs from that of a majority on an earlier release.

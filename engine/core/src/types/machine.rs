@@ -211,6 +211,11 @@ pub enum MachineAnswer {
         index: u64,
         result: EarlyResult,
     },
+    /// The command at `index` raised, and the process may have caused that instead of the command (S17, divergence).
+    /// It precedes the answer to the command's batch.
+    Doubtful {
+        index: u64,
+    },
     /// This query was not run, because it waited too long behind others or was cancelled. The id 0 stands for a query
     /// of the application's own, which the core never saw.
     QuerySkipped {

@@ -57,6 +57,9 @@ pub struct MemberReport {
     /// Absent if the application's release has no id (S48, canary).
     #[prost(message, optional, boxed, tag = "40")]
     pub release: Option<Box<ReleaseReport>>,
+    /// Releases up to 0.7.0 do not send it, and all later ones do.
+    #[prost(message, optional, boxed, tag = "50")]
+    pub doubts: Option<Box<DoubtReport>>,
 }
 
 impl MemberReport {
@@ -64,6 +67,31 @@ impl MemberReport {
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_closing || self.is_stopping
     }
+}
+
+/// Stands for a sum that the sender does not know.
+pub const UNKNOWN_SUM: u64 = u64::MAX;
+
+/// The sender's doubtful rejections, and its outcomes of the receiver's (S17, divergence). The indexes are ascending.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct DoubtReport {
+    /// Equal on members whose state machines run the same code.
+    #[prost(fixed64, tag = "1")]
+    pub code_id: u64,
+    /// The commands that the sender has rejected, and whose outcomes it wants to know.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub questions: Vec<u64>,
+    /// This and the next fields answer the receiver's questions. They omit the commands that the sender has yet to apply.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub rejected: Vec<u64>,
+    #[prost(fixed64, repeated, tag = "4")]
+    pub applied: Vec<u64>,
+    /// The running sum of outcomes before each command in `applied`, or [`UNKNOWN_SUM`].
+    #[prost(fixed64, repeated, tag = "5")]
+    pub sums_before: Vec<u64>,
+    /// The commands that the sender cannot apply, or whose outcomes it does not know.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub abstains: Vec<u64>,
 }
 
 /// How long a member's work has waited in the last seconds.

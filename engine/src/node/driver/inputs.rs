@@ -70,13 +70,11 @@ impl Driver {
             Input::QueryAnswered(id, outcome, _charge) => self.core.query_answered(id, outcome),
             Input::RepliesRead => {}
             Input::SnapshotWhole { id, result } => {
-                let sessions = self.core.snapshot_sessions(id);
-                let result = result.and_then(|()| sessions.ok_or_else(|| "the caller is no longer waiting".into()));
-                let inbox = self.inbox.clone();
-                self.shared.files.complete(id, result, move |result| {
-                    // A node that has ended needs no snapshot, so a failed send does not matter.
-                    let _ = inbox.send(Input::SnapshotDone { id, result });
-                });
+                self.complete_snapshot(id, result);
+                if self.delayed_snapshot == Some(id) {
+                    let text = "a snapshot waits, because this process may have caused a rejection that it includes";
+                    self.log(slog::Level::Info, "storage", || text.into());
+                }
             }
             Input::SnapshotDone { id, result } => match self.backups.ended(id, result) {
                 Ok(file) => self.core.snapshot_made(id, file),
@@ -110,6 +108,21 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Completes the file of a snapshot whose state is written, or leaves that to a later tick.
+    pub(super) fn complete_snapshot(&mut self, id: u64, result: Result<(), String>) {
+        if result.is_ok() && self.core.must_delay_snapshot(id) {
+            self.delayed_snapshot = Some(id);
+            return;
+        }
+        let sessions = self.core.snapshot_sessions(id);
+        let result = result.and_then(|()| sessions.ok_or_else(|| "the caller is no longer waiting".into()));
+        let inbox = self.inbox.clone();
+        self.shared.files.complete(id, result, move |result| {
+            // A node that has ended needs no snapshot, so a failed send does not matter.
+            let _ = inbox.send(Input::SnapshotDone { id, result });
+        });
     }
 
     fn change_setting(&mut self, name: &str, value: &str) {

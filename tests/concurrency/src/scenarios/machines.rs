@@ -99,6 +99,7 @@ impl Answers for Answered {
             | MachineAnswer::Digested { id, .. }
             | MachineAnswer::Failed { id, .. } => self.note(id),
             MachineAnswer::EarlyResult { .. }
+            | MachineAnswer::Doubtful { .. }
             | MachineAnswer::QuerySkipped { .. }
 | MachineAnswer::QueryResultDropped { .. }
             | MachineAnswer::Wake
