@@ -95,6 +95,12 @@ impl ClientCall<'_> {
         self.is_query() && error.code == ErrorCode::InvalidArgument && error.committed == Committed::No
     }
 
+    /// Whether this node will never serve the call, but another one may.
+    fn needs_other_node(&self, error: &Error) -> bool {
+        let has_diverged = error.code == ErrorCode::StateDiverged && error.committed == Committed::No;
+        has_diverged || has_left(error) || self.is_unknown_to_node(error)
+    }
+
     fn is_idempotent(&self) -> bool {
         !matches!(self, ClientCall::CountsEachTime(_))
     }
@@ -254,7 +260,7 @@ async fn until_final(
             // Another node may have a valid certificate, so try each once. Do not keep retrying after that: a bad
             // client certificate will not fix itself.
             Err(error) if error.code == ErrorCode::Tls && cluster.addrs.len() > 1 && free > 0 => error,
-            Err(error) if has_left(&error) || call.is_unknown_to_node(&error) => {
+            Err(error) if call.needs_other_node(&error) => {
                 gone.insert(addr.clone());
                 let all = cluster.addrs.iter().all(|addr| gone.contains(addr));
                 if all && !(has_left(&error) && replaced(cluster, &addr, &call.request(deadline, progress)).await) {
@@ -303,7 +309,7 @@ async fn until_final(
             // as the last error.
             ErrorCode::ConnectionFailed if !gone.is_empty() => {}
             _ => {
-                if !has_left(&error) && !call.is_unknown_to_node(&error) {
+                if !call.needs_other_node(&error) {
                     gone.clear();
                 }
                 *lock(&progress.last) = Some(error);
@@ -550,6 +556,14 @@ fn unanswered(addr: &str, patience: Duration, sent: &Sent, request: &Request) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_call_that_a_diverged_node_has_not_accepted_goes_to_another() {
+        for (committed, expected) in [(Committed::No, true), (Committed::Unknown, false), (Committed::Yes, false)] {
+            let error = Error::new(ErrorCode::StateDiverged, committed, "");
+            assert_eq!(ClientCall::CountsEachTime(&Request::StepDown).needs_other_node(&error), expected);
+        }
+    }
 
     #[test]
     fn what_counts_once_is_asked_again_until_its_fate_is_known() {
