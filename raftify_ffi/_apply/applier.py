@@ -14,7 +14,8 @@ Invariants:
 
 - Store methods never run concurrently. Nothing is applied while `snapshot()` captures the state (`snapshotter.py`).
 - An `Exception` from `apply` is the command's outcome. An exception that indicates a local fault (`faults.py`) stops
-  the node instead, and the entry counts as not applied.
+  the node instead, and the entry counts as not applied. A doubtful one reaches its proposer only through the library,
+  which asks the other voters first.
 - Awaiting a method that does not suspend costs no event loop iteration. Readers and the event loop get to run between
   methods (`scheduler.py`).
 - A caller may read the status or the store as soon as it has its result: the command is marked as applied before any
@@ -54,9 +55,8 @@ from .._telemetry.tracing import ApplySpans
 from .decimal_context import DecimalContext
 from .digests import Digester
 from .error_log import ErrorLog
-from .faults import WRONG_DATA, is_doubtful_outcome, is_node_fault
+from .faults import DOUBTFUL, FAULT, WRONG_DATA, classify
 from .global_settings import SettingsTracker
-from .host_faults import host_fault_remedy
 from .pause_notice import PauseNotice
 from .preparer import Preparer
 from .replies import OUTCOME, Replies, text_of
@@ -94,7 +94,6 @@ class Applier:
         waiters: Waiters,
         *,
         held_index: int = 0,
-        tick_interval: float = 0.0,
         on_progress: Callable[[], None] = lambda: None,
         durations: Histogram | None = None,
         spans: ApplySpans | None = None,
@@ -141,7 +140,7 @@ class Applier:
             self._replies.send_prepare_command_size(store.quota.judged_command_size)
         self._preparer = Preparer(store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
-        self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log, tick_interval)
+        self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log)
         #: Keeps a long activation from counting as a stuck command (S42, choice of leader).
         self._upgrade_notice = PauseNotice(node)
         self._digester = Digester(store.digests, self.scheduler, self._replies, log)
@@ -314,8 +313,6 @@ class Applier:
                     elif type(result) is not bytes:
                         result = _bytes_of(result)
                 except Exception as error:
-                    if is_node_fault(error):
-                        self._apply_failed(request, index, error)
                     limit = 0
                     text = self._command_failed(request, index, table, error, token, wanted).encode("utf-8", "replace")
                     outcomes += (OUTCOME.pack(index, 1, len(text)), text)
@@ -393,10 +390,11 @@ class Applier:
                 with self._upgrade_notice.during_pause():
                     await self._store.upgrade(version, index, format)
             except Exception as error:
-                if is_node_fault(error):
+                kind = classify(error).kind
+                if kind is FAULT:
                     self._machine_failed(request, index, "upgrade", error)
-                if is_doubtful_outcome(error):
-                    self.snapshots.delay.note_rejection(index)
+                if kind is DOUBTFUL:
+                    self._replies.doubtful(request, index)
                 message = "the store failed to upgrade to version %d, and continues with its previous state: %s"
                 self._log.error(message, version, text_of(error), exc_info=error, extra={"index": index})
                 text = text_of(error).encode("utf-8", "replace")
@@ -416,22 +414,27 @@ class Applier:
 
     def _command_failed(self, request: int, index: int, table: bytes, error: Exception, token: int, wanted: int) -> str:
         """Passes an exception from `apply` to the proposer and logs it. Returns the outcome text for other nodes."""
-        if is_doubtful_outcome(error):
-            self.snapshots.delay.note_rejection(index)
+        kind = classify(error).kind
+        if kind is FAULT:
+            self._apply_failed(request, index, error)
+        if kind is DOUBTFUL:
+            self._replies.doubtful(request, index)
+        answers_directly = token and kind is not DOUBTFUL
+
         if isinstance(error, Refused) and (answer := _answer_of(error, index)) is not None:
             # This is a deliberate reply, so do not log it or stop the node.
             text, refused = answer
-            if token:
+            if answers_directly:
                 self._refuse(token, index, refused)
             return text
         if self._stop_on_error:
             self._apply_failed(request, index, error)
         text = text_of(error)
         if self._error_log.wants_details():
-            self._error_log.tell(index, term_of(index, table), text, error)
+            self._error_log.tell(index, term_of(index, table), text, error, kind)
         else:
             self._error_log.count(index, text)
-        if token:
+        if answers_directly:
             refusal = ApplyError(text, index=index)
             refusal.__cause__ = error
             if self._refuse(token, index, refusal):
@@ -503,7 +506,7 @@ class Applier:
         then = f"; {remedy} and restart the node, which then applies the command again" if method == "apply" else ""
         if isinstance(error, WRONG_DATA):
             then = ""  # it has its own advice
-        elif host_remedy := host_fault_remedy(error):
+        elif host_remedy := classify(error).remedy:
             cause = cause.rstrip(".: ")
             then = f"; this process caused the error, so the node tries again at its next start; {host_remedy}"
         reason = f"{method} failed at index {index}: {cause}{then}".encode("utf-8", "replace")

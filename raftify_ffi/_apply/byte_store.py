@@ -12,7 +12,7 @@ from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Apply, Batch, Digests, Quota, Store
 from .._util import introspect
 from .._util.threads import in_thread
-from .host_faults import host_fault_remedy
+from .faults import classify
 
 
 def inspect_store(store: object) -> Store:
@@ -68,7 +68,7 @@ class ByteStore(Store, Digests, Quota):
             index = self._applied_index()
             return await index if inspect.isawaitable(index) else index
         except Exception as error:
-            if (remedy := host_fault_remedy(error)) is None:
+            if (remedy := classify(error).remedy) is None:
                 raise
             raise _unusable(self.original, f".applied_index() failed: {str(error).rstrip('.')}; {remedy}") from error
 

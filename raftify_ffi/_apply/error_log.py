@@ -11,6 +11,7 @@ import logging
 from typing import Final
 
 from .._ffi.logs import NodeLog
+from .faults import DOUBTFUL, Kind
 
 #: The interval between log lines, in seconds.
 _LOG_INTERVAL_S: Final = 60.0
@@ -36,18 +37,20 @@ class ErrorLog:
         self._count += 1
         self._index, self._text = index, text
 
-    def tell(self, index: int, term: int | None, text: str, error: Exception) -> None:
+    def tell(self, index: int, term: int | None, text: str, error: Exception, kind: Kind) -> None:
         extra = {"term": term, "index": index}
         self._log.debug("apply raised at index %d: %s", index, text, exc_info=error, extra=extra)
         if self._timer is not None:
             self.count(index, text)
             return
         self._timer = asyncio.get_running_loop().call_later(_LOG_INTERVAL_S, self._sum_up)
+        meaning = "this is the command's outcome on every node, and is returned to its caller"
+        if kind is DOUBTFUL:
+            meaning = "this process may have caused that, so it is the command's outcome only if the other voters agree"
         message = (
-            "apply raised at index %d: %s (this is the command's outcome on every node, and is returned to its "
-            "caller; further exceptions are only counted, unless you enable DEBUG logging)"
+            "apply raised at index %d: %s (%s; further exceptions are only counted, unless you enable DEBUG logging)"
         )
-        self._log.info(message, index, text, extra=extra)
+        self._log.info(message, index, text, meaning, extra=extra)
 
     def _sum_up(self) -> None:
         """Logs the number of failures, and keeps counting if there were any."""

@@ -1,4 +1,4 @@
-"""Classifies an exception from `apply` as either the command's outcome, identical on every node, or a local fault.
+"""Classifies an exception from `apply` as the command's outcome, identical on every node, as doubtful, or as a local fault.
 
 An `OSError` with an `errno` comes from the operating system, and is a local fault. One without an `errno` was raised by
 the application (`raise PermissionError("not yours")`), and is an outcome like any other exception. So is one caused by
@@ -7,18 +7,20 @@ a value rather than a disk, such as a date too large for the system.
 Misclassification is costly either way. A rejected command treated as a fault would stop every node, and again on every
 restart. A full disk treated as a rejection would make each node skip different commands, because disks of the same size
 fill up at about the same time. An exception that no command can cause is therefore a local fault, however it is
-wrapped. So is one that the host process causes (`host_faults.py`).
+wrapped. So is one that the host process causes (`host_faults.py`). If either a command or the process may have caused
+it, the exception is doubtful.
 """
 
 from __future__ import annotations
 
 import asyncio
 import builtins
+import enum
 import errno
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from .._errors import FormatTooNew, WrongDirectory
-from .host_faults import host_fault_remedy, is_handled_outside_store, may_be_host_fault
+from .._errors import FormatTooNew, Refused, WrongDirectory
+from .host_faults import host_cause, is_handled_outside_store
 
 #: The base class of exception groups, which do not exist before Python 3.11.
 _EXCEPTION_GROUP: Final[Any] = getattr(builtins, "BaseExceptionGroup", ())
@@ -65,46 +67,91 @@ class LocalFault(Exception):
     """Raised by the library's own stores for a failure that is never the outcome of a command."""
 
 
-def is_node_fault(error: BaseException) -> bool:
-    """Returns whether the exception is a local fault rather than the command's outcome."""
-    return _is_of_this_node(error, itself=True)
+class Kind(enum.Enum):
+    #: Every node rejects the command.
+    OUTCOME = enum.auto()
+    #: The command or the host process may have caused it, so the other voters' outcomes decide.
+    DOUBTFUL = enum.auto()
+    #: The node must stop, and apply the command again at its next start.
+    FAULT = enum.auto()
 
 
-def is_doubtful_outcome(error: BaseException) -> bool:
-    """Returns whether either the command or the host process may have caused this rejection."""
-    pending: list[BaseException | None] = [error]
-    seen: set[int] = set()
+OUTCOME: Final = Kind.OUTCOME
+DOUBTFUL: Final = Kind.DOUBTFUL
+FAULT: Final = Kind.FAULT
+
+
+class Classification(NamedTuple):
+    kind: Kind
+    #: What the user must change, if the host process has caused a fault.
+    remedy: str | None = None
+
+
+class _Position(enum.Enum):
+    """How an exception relates to the one that the store raised."""
+
+    #: It is that exception, or `raise OSError("what went wrong") from error` merely restates it.
+    RAISED = enum.auto()
+    #: A traceback shows it as a cause.
+    CAUSE = enum.auto()
+    #: It is behind `raise … from None`.
+    HIDDEN = enum.auto()
+    #: It is behind `raise Refused(…) from None`.
+    REFUSED = enum.auto()
+    #: It belongs to an exception group that is hidden or refused.
+    IN_HIDDEN_GROUP = enum.auto()
+
+
+_VISIBLE: Final = (_Position.RAISED, _Position.CAUSE)
+_PLAIN_OUTCOME: Final = Classification(OUTCOME)
+
+
+def classify(error: BaseException) -> Classification:
+    """Decides what an exception from a store means, from itself, its causes and the members of its groups."""
+    result = _PLAIN_OUTCOME
+    pending = [(error, _Position.RAISED)]
+    seen: set[tuple[int, int]] = set()
     while pending:
-        one = pending.pop()
-        if one is None or id(one) in seen:
+        one, position = pending.pop()
+        if (key := (id(one), id(position))) in seen:
             continue
-        if may_be_host_fault(one) and (one is error or not is_handled_outside_store(one)):
-            return True
+        seen.add(key)
 
-        seen.add(id(one))
-        pending.append(one.__cause__ or one.__context__)
+        host = host_cause(one, is_refused=position is _Position.REFUSED)
+        if host is not None and (one is error or not is_handled_outside_store(one)):
+            if host.remedy is not None and position is not _Position.IN_HIDDEN_GROUP:
+                return Classification(FAULT, host.remedy)
+            if result.kind is OUTCOME:
+                result = Classification(DOUBTFUL)
+
+        is_system_error = position is _Position.RAISED and _says_the_system(one)
+        if is_system_error or (position in _VISIBLE and _no_command_does_that(one)):
+            result = Classification(FAULT)  # a cause may still have a remedy
+
         if isinstance(one, _EXCEPTION_GROUP):
-            pending += one.exceptions
-    return False
+            inner = position if position in _VISIBLE else _Position.IN_HIDDEN_GROUP
+            pending += [(member, inner) for member in one.exceptions]
+        if (cause := one.__cause__ or one.__context__) is not None:
+            pending.append((cause, _position_of_cause(one, position)))
+    return result
 
 
-def _is_of_this_node(error: BaseException, itself: bool) -> bool:
-    """Classifies one exception. `itself` is True for the exception that `apply` raised, and False for its causes."""
-    if host_fault_remedy(error) is not None:
-        return True
-    one: BaseException | None = error
-    seen: set[int] = set()
-    while one is not None and id(one) not in seen:
-        if _no_command_does_that(one) or (itself and _says_the_system(one)):
-            return True
-        if isinstance(one, _EXCEPTION_GROUP) and any(_is_of_this_node(part, itself) for part in one.exceptions):
-            return True
-        seen.add(id(one))
-        # `raise OSError("what went wrong") from error` merely restates its cause, so treat the cause as if it had been
-        # raised directly.
-        itself = itself and isinstance(one, OSError) and one.__cause__ is not None
-        one = _came_from(one)
-    return False
+def is_node_fault(error: BaseException) -> bool:
+    return classify(error).kind is FAULT
+
+
+def _position_of_cause(error: BaseException, position: _Position) -> _Position:
+    if position in (_Position.REFUSED, _Position.IN_HIDDEN_GROUP):
+        return position
+
+    is_suppressed = error.__suppress_context__ and error.__cause__ is None
+    if is_suppressed and isinstance(error, Refused):
+        return _Position.REFUSED
+    if is_suppressed or position is _Position.HIDDEN:
+        return _Position.HIDDEN
+
+    is_restated = position is _Position.RAISED and isinstance(error, OSError) and error.__cause__ is not None
+    return _Position.RAISED if is_restated else _Position.CAUSE
 
 
 def _says_the_system(error: BaseException) -> bool:

@@ -2,8 +2,7 @@
 its settings. Another node, or a replay, would apply the same command without them.
 
 That takes evidence from outside the command. A closed connection is none, because a command may have closed it on
-every node. In doubt, an exception is an outcome, and the nodes compare those (S17). Snapshots wait for that
-(`snapshot_delay.py`).
+every node. Such an exception is doubtful, and the other voters' outcomes decide (S17).
 
 Python gives most of these errors no type of their own, so this module compares messages. It does that only for exceptions
 that Python itself has raised. Otherwise a client could stop every node through `raise RuntimeError(argument)`.
@@ -22,9 +21,8 @@ import traceback
 from concurrent.futures import BrokenExecutor
 from itertools import pairwise
 from types import FrameType
-from typing import Final
+from typing import Final, NamedTuple
 
-from .._errors import Refused
 from .._util.package_files import CODE_PREFIX
 from .global_settings import CURRENT_TRACKER, GlobalSettings
 
@@ -65,59 +63,38 @@ _CLASS_NAMES: Final = {"ProgrammingError", "PythonFinalizationError", "Recursion
 _TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF)
 
 
-def host_fault_remedy(error: BaseException) -> str | None:
-    """Returns what the user must change if the host process has caused this exception, and otherwise None.
+class HostCause(NamedTuple):
+    """Says that the host process may have caused an exception."""
 
-    With `raise Refused(…) from None`, a store rejects a command that would stop every node. Catch-all handlers do that
-    too, so it hides only mistakes in the code, which every node has, and no condition of this process.
+    #: What the user must change. None if a command can cause the same exception on every node.
+    remedy: str | None
+
+
+def host_cause(error: BaseException, *, is_refused: bool) -> HostCause | None:
+    """Returns None if the host process cannot have caused this exception. It ignores the exception's causes.
+
+    `is_refused` means that `raise Refused(…) from None` hides it, with which a store rejects a command that would stop
+    every node. Catch-all handlers do that too, so it hides only mistakes in the code, and no condition of this process.
     """
-    one: BaseException | None = error
-    seen: set[int] = set()
-    is_suppressed = False
-    while one is not None and id(one) not in seen:
-        remedy = _remedy(one, is_suppressed=is_suppressed)
-        if remedy and (one is error or not is_handled_outside_store(one)):
-            return remedy
-
-        seen.add(id(one))
-        is_suppressed |= isinstance(one, Refused) and one.__suppress_context__ and one.__cause__ is None
-        one = one.__cause__ or one.__context__
-    return None
-
-
-def may_be_host_fault(error: BaseException) -> bool:
-    """Returns whether the host process can cause this exception too. It ignores the exception's causes."""
-    if _signal_that_raised(error) is not None:
-        return True
-    if not _is_recognizable(error):
-        return False
-
-    message = _message_of(error).rstrip(".")
-    if message == _CLOSED_EXECUTOR_MESSAGE or message.endswith(_CLOSED_RESOURCE_ENDINGS):
-        return True
-    if _thread_remedy(error) is not None:
-        return True
-
-    # The host can also change a setting while a command runs.
-    tracker = CURRENT_TRACKER.get()
-    return tracker is not None and _stricter_setting(error, GlobalSettings.current(), tracker.initial) is not None
-
-
-def _remedy(error: BaseException, *, is_suppressed: bool) -> str | None:
     if (number := _signal_that_raised(error)) is not None:
-        return None if is_suppressed and number in _TIMER_SIGNALS else _USE_LOOP_HANDLER
+        return HostCause(None if is_refused and number in _TIMER_SIGNALS else _USE_LOOP_HANDLER)
     if isinstance(error, BrokenExecutor):
-        return f"find out what ended the executor's workers; {_OR_REFUSE}"
-
+        return HostCause(f"find out what ended the executor's workers; {_OR_REFUSE}")
     if not _is_recognizable(error):
         return None
-    if type(error) is RuntimeError and _message_of(error).startswith(_NO_THREADS_MESSAGE):
-        return f"raise the process's limit on threads or memory; {_OR_REFUSE}"
+
+    message = _message_of(error).rstrip(".")
+    if type(error) is RuntimeError and message.startswith(_NO_THREADS_MESSAGE):
+        return HostCause(f"raise the process's limit on threads or memory; {_OR_REFUSE}")
     if _is_caused_by_shutdown(error):
-        return _CLOSE_FIRST
+        return HostCause(_CLOSE_FIRST)
     if remedy := _setting_remedy(error):
-        return remedy
-    return None if is_suppressed else _thread_remedy(error)
+        return HostCause(remedy)
+    if remedy := _thread_remedy(error):
+        return HostCause(None if is_refused else remedy)
+
+    is_closed = message == _CLOSED_EXECUTOR_MESSAGE or message.endswith(_CLOSED_RESOURCE_ENDINGS)
+    return HostCause(None) if is_closed or _is_caused_by_recent_setting(error) else None
 
 
 def _is_recognizable(error: BaseException) -> bool:
@@ -192,6 +169,12 @@ def _setting_remedy(error: BaseException) -> str | None:
         return None
     change = _stricter_setting(error, *tracker.actual_and_expected())
     return None if change is None else f"keep the program from {change} after the node has started"
+
+
+def _is_caused_by_recent_setting(error: BaseException) -> bool:
+    """A setting that has changed while a command ran may be the work of the command or of the host."""
+    tracker = CURRENT_TRACKER.get()
+    return tracker is not None and _stricter_setting(error, GlobalSettings.current(), tracker.initial) is not None
 
 
 def _stricter_setting(error: BaseException, actual: GlobalSettings, expected: GlobalSettings) -> str | None:

@@ -89,6 +89,10 @@ class Replies:
         """Delivers the result of one command of a batch that is still being applied."""
         self._send(self._node.apply_result, request, index, result)
 
+    def doubtful(self, request: int, index: int) -> None:
+        """Reports that this process may have caused a rejection, which the other voters must then confirm."""
+        self._send(self._node.apply_doubtful, request, index)
+
     def machine_failed(self, request: int, index: int, reason: bytes) -> bool:
         """Reports that the store failed at `index`, which stops the node. Returns False if it had already stopped."""
         return self._send(self._node.machine_failed, request, index, reason)

@@ -19,22 +19,18 @@ from . import snapshot_io
 from .pause_notice import PauseNotice
 from .replies import Replies, text_of
 from .scheduler import Scheduler
-from .snapshot_delay import SnapshotDelay
 
 
 class Snapshotter:
     """Serves the library's snapshot and restore requests for one store. The applier's task awaits its methods."""
 
-    def __init__(
-        self, node: NativeNode, store: Store, scheduler: Scheduler, replies: Replies, log: NodeLog, tick_interval: float
-    ) -> None:
+    def __init__(self, node: NativeNode, store: Store, scheduler: Scheduler, replies: Replies, log: NodeLog) -> None:
         self._node = node
         self._store = store
         self._scheduler = scheduler
         self._replies = replies
         self._log = log
         self._notice = PauseNotice(node)
-        self.delay = SnapshotDelay(node, tick_interval)
         #: The tasks that write a captured state.
         self._writing: set[asyncio.Task[None]] = set()
 
@@ -53,21 +49,17 @@ class Snapshotter:
             if isinstance(error, Exception) or is_of_the_store(error):
                 return
             raise
-        if rejected_index := self.delay.pending_index:
-            text = "the snapshot at index %d waits for the members to compare the rejection of entry %d"
-            self._log.info(text, request.at, rejected_index)
-        writing = asyncio.get_running_loop().create_task(self._write(request, chunks, self.delay.deadline))
+        writing = asyncio.get_running_loop().create_task(self._write(request, chunks))
         self._writing.add(writing)
         writing.add_done_callback(self._writing.discard)
 
-    async def _write(self, request: SnapshotRequest, chunks: snapshot_io.Chunks, delayed_until: int) -> None:
+    async def _write(self, request: SnapshotRequest, chunks: snapshot_io.Chunks) -> None:
         error: BaseException | None = None
         try:
             try:
                 await snapshot_io.write(self._node, request.request, chunks)
             finally:
                 await snapshot_io.close(chunks)
-            await self.delay.wait_until(delayed_until)
         except BaseException as raised:
             error = raised
         try:
@@ -105,7 +97,6 @@ class Snapshotter:
 
     def stop(self) -> None:
         """Cancels the snapshot writes in progress."""
-        self.delay.stop()
         for writing in self._writing:
             writing.cancel()
 

@@ -32,6 +32,7 @@ _propose_in_session_row: Final = keeping_gil(lib.raftify_propose_in_session_row)
 _read: Final = keeping_gil(lib.raftify_read)
 _query: Final = keeping_gil(lib.raftify_query)
 _answer: Final = keeping_gil(lib.raftify_answer)
+_apply_doubtful: Final = keeping_gil(lib.raftify_apply_doubtful)
 _skip_query: Final = keeping_gil(lib.raftify_skip_query)
 _prepare_done: Final = keeping_gil(lib.raftify_prepare_done)
 _prepare_done_in_transaction: Final = keeping_gil(lib.raftify_prepare_done_in_transaction)
@@ -180,6 +181,9 @@ class NativeNode(Pointer):
 
     def apply_result(self, request: int, index: int, result: bytes) -> None:
         self._call(lib.raftify_apply_result, request, index, result, len(result))
+
+    def apply_doubtful(self, request: int, index: int) -> None:
+        self._call_keeping_gil(_apply_doubtful, request, index)
 
     def machine_failed(self, request: int, index: int, reason: bytes) -> None:
         self._call(lib.raftify_machine_failed, request, index, reason, len(reason))

@@ -30,15 +30,6 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, code: CodeWat
     if code is not None and code.has_rewritten_history:  # the stop may have begun before the replay
         return False
 
-    if doubtful_index := applier.snapshots.delay.pending_index:
-        text = (
-            "stopping without a final snapshot, because this process may have caused the rejection of the command at "
-            "index %d, for example by closing a connection before the node. The next start applies it again, so start "
-            "this node with the same code. Before you change a command, stop it after a minute without such rejections"
-        )
-        NodeLog(node.node_id).warning(text, doubtful_index)
-        return False
-
     # Even a snapshot that lacks the last commands shortens the next start.
     if machine.has_begun and applier.applied_index > node.status().snapshot_index:
         snapshot_failure = await _attempt(node, NativeNode.snapshot, deadline)

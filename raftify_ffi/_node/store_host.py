@@ -16,6 +16,7 @@ from .._apply.queries import Queries
 from .._apply.query_line import Ticket
 from .._apply.query_threads import QueryThreads
 from .._apply.reused_stores import reset_if_reused
+from .._apply.store_code import store_code_id
 from .._capacity.host import resident_memory
 from .._capacity.plan import NodePlan, ShareOwner
 from .._errors import RaftError, WrongDirectory
@@ -97,6 +98,8 @@ class StoreHost:
     async def open(self, directory: Path) -> dict[str, object]:
         """Prepares the store before the engine opens the directory. Returns the engine settings that result."""
         settings: dict[str, object] = {}
+        if isinstance(self.store, ByteStore):
+            settings["store_code_id"] = store_code_id(self.store.original)
         if self.store.is_durable:
             settings["applied_index"] = await self._open_durable_store(directory)
 
@@ -153,7 +156,6 @@ class StoreHost:
             self._config.on_apply_error == "stop",
             node.bridge.waiters,
             held_index=status.held_index,
-            tick_interval=self._config.tick_interval,
             on_progress=node.progress.set,
             durations=node.measures.apply,
             spans=self._spans,

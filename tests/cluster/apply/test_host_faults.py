@@ -21,16 +21,12 @@ from raftify_ffi import (
     MachineFailed,
     Raft,
     RaftServiceClient,
-    RaftTimeout,
     Refused,
     Replicated,
-    StateDiverged,
     command,
     query,
 )
-from raftify_ffi._apply import snapshot_delay
-from support.harness import free_addrs, nodes_at, one_node, quick_config, wait_settled
-from support.polling import until
+from support.harness import free_addrs, one_node, quick_config
 
 
 def recurse(depth):
@@ -532,17 +528,11 @@ def test_only_a_refusal_hides_a_fault(tmp_path):
 # ---- snapshots after a rejection that the host may have caused
 
 
-@pytest.fixture
-def endless_delay(monkeypatch):
-    monkeypatch.setattr(snapshot_delay, "_DELAY_POLLS", 10**9)
-
-
 def warn_after_a_change():
     forbid_warnings()
     ACTIONS["warn"]()
 
 
-@pytest.mark.usefixtures("endless_delay")
 @pytest.mark.parametrize(
     "failure",
     [
@@ -562,11 +552,11 @@ async def test_the_final_snapshot_does_not_lose_a_write_that_a_replay_has_reject
     for action, finished in ((failure, 0), (int, 1)):
         monkeypatch.setitem(ACTIONS, "write", action)
         with lenient_settings():
-            async with node(Steps(), shutdown_snapshot_timeout=60) as raft:
+            # With this tick, the snapshot's delay outlasts the test.
+            async with node(Steps(), shutdown_snapshot_timeout=60, tick_interval=2) as raft:
                 assert await raft.call(Steps.counts) == (1, finished)
 
 
-@pytest.mark.usefixtures("endless_delay")
 async def test_a_single_node_keeps_the_rejection_that_it_has_reported(tmp_path, monkeypatch):
     node = partial(one_node, tmp_path, addr=free_addrs(1)[0], shutdown_snapshot_timeout=60)
     monkeypatch.setitem(ACTIONS, "write", use_closed_connection)
@@ -579,81 +569,7 @@ async def test_a_single_node_keeps_the_rejection_that_it_has_reported(tmp_path, 
         assert await raft.call(Steps.counts) == (1, 0)
 
 
-class LastWrite:
-    index = 0
-    is_closed = False
-
-    def apply(self, command, applied):
-        if self.is_closed:
-            use_closed_connection()
-        self.index = applied.index
-        return self.snapshot()
-
-    def snapshot(self):
-        return b"%d" % self.index
-
-    def restore(self, snapshot):
-        self.index = int(snapshot)
-
-
-class DurableLastWrite(LastWrite):
-    def __init__(self, index):
-        self.index = index
-
-    def applied_index(self):
-        return self.index
-
-
-@pytest.mark.usefixtures("endless_delay")
-@pytest.mark.parametrize(
-    "store",
-    [lambda index: LastWrite(), pytest.param(DurableLastWrite, marks=pytest.mark.deep)],
-    ids=["in memory", "durable"],
-)
-async def test_a_restart_heals_a_majority_that_had_closed_its_connections(tmp_path, store):
-    peers = dict(enumerate(free_addrs(3), start=1))
-    async with nodes_at(tmp_path, peers, lambda _: store(0), snapshot_entries=0) as rafts:
-        leader = await wait_settled(rafts)
-        followers = [raft for raft in rafts if raft is not leader]
-        await leader.propose(b"x")
-        saved = {leader.node_id: 0}  # a diverged node needs an empty store
-        for raft in followers:
-            saved[raft.node_id] = await raft.read(lambda one: one.index)
-            raft.store.is_closed = True
-
-        with suppress(StateDiverged):  # the node may stop before it answers
-            await leader.propose(b"x")
-        with pytest.raises(StateDiverged):
-            await leader.wait()
-        written = leader.store.index
-        assert written > max(saved.values())
-        for raft in followers:
-            with pytest.raises(RaftTimeout):
-                await raft.snapshot(timeout=0.2)
-
-    async with nodes_at(tmp_path, peers, lambda node_id: store(saved[node_id])) as rafts:
-        for raft in rafts:
-            assert await raft.read(lambda one: one.index) == written
-
-
-async def test_snapshots_complete_while_every_node_keeps_rejecting_and_a_voter_is_down(tmp_path, monkeypatch):
-    monkeypatch.setattr(snapshot_delay, "_DELAY_POLLS", 3)
-    peers = dict(enumerate(free_addrs(3), start=1))
-    async with nodes_at(tmp_path, peers, lambda _: Calling(use_closed_connection), snapshot_entries=5) as rafts:
-        leader = await wait_settled(rafts)
-        stopped, follower = (raft for raft in rafts if raft is not leader)
-        await stopped.close()
-
-        async def reject():
-            with pytest.raises(ApplyError):
-                await leader.propose(b"x")
-            return min(leader.status.snapshot_index, follower.status.snapshot_index)
-
-        await until(reject, lambda snapshot_index: snapshot_index > 10)
-
-
 async def test_the_final_snapshot_is_taken_once_the_delay_has_passed(tmp_path, monkeypatch):
-    monkeypatch.setattr(snapshot_delay, "_DELAY_POLLS", 3)
     monkeypatch.setitem(ACTIONS, "write", use_closed_connection)
     node = partial(one_node, tmp_path, addr=free_addrs(1)[0])
     async with node(Steps(), shutdown_snapshot_timeout=0) as raft:

@@ -16,7 +16,8 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi._apply.faults import is_node_fault
+from raftify_ffi import Refused
+from raftify_ffi._apply.faults import DOUBTFUL, FAULT, OUTCOME, classify, is_node_fault
 from support.plugins.skips import not_applicable
 
 FULL = OSError(errno.ENOSPC, "No space left on device")
@@ -97,6 +98,60 @@ def test_an_error_that_came_from_itself_is_looked_at_once() -> None:
     first, second = ValueError("first"), ValueError("second")
     first.__cause__, second.__cause__ = second, first
     assert not is_node_fault(first)
+
+
+def raised_by(function: Callable[[], object]) -> BaseException:
+    try:
+        function()
+    except Exception as error:
+        return error
+    raise AssertionError("it did not raise")
+
+
+def closed_connection() -> BaseException:
+    db = sqlite3.connect(":memory:")
+    db.close()
+    return raised_by(db.commit)
+
+
+def closed_loop() -> BaseException:
+    loop = asyncio.new_event_loop()
+    loop.close()
+    return raised_by(lambda: loop.call_soon(int))
+
+
+def hiding(context: BaseException, error: BaseException) -> BaseException:
+    """`raise error from None`."""
+    error.__context__, error.__suppress_context__ = context, True
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "kind"),
+    [
+        (closed_connection, DOUBTFUL),
+        (lambda: because_of(closed_connection(), LookupError()), DOUBTFUL),
+        (lambda: hiding(closed_connection(), Refused()), DOUBTFUL),
+        (lambda: sqlite3.ProgrammingError("Cannot operate on a closed database."), OUTCOME),
+        (lambda: because_of(FULL, closed_connection()), FAULT),
+        (lambda: because_of(closed_connection(), OSError(errno.EIO, "closed")), FAULT),
+        (lambda: hiding(FULL, closed_connection()), DOUBTFUL),
+        (lambda: hiding(closed_loop(), LookupError()), FAULT),
+        (lambda: hiding(closed_loop(), Refused()), DOUBTFUL),
+    ],
+)
+def test_an_error_that_a_command_or_the_process_can_cause_is_doubtful(error: Any, kind: Any) -> None:
+    assert classify(error()).kind is kind
+
+
+@pytest.mark.skipif(not hasattr(builtins, "ExceptionGroup"), reason="exception groups need Python 3.11")
+def test_the_most_serious_member_of_a_visible_group_counts() -> None:
+    def group(*members: BaseException) -> BaseException:
+        return vars(builtins)["ExceptionGroup"]("several", [ValueError(), *members])
+
+    assert classify(group(closed_connection())).kind is DOUBTFUL
+    assert "event loop" in str(classify(group(closed_loop(), closed_connection())).remedy)
+    assert classify(hiding(group(closed_loop(), FULL), LookupError())).kind is DOUBTFUL
 
 
 async def test_a_timer_that_runs_out_is_this_nodes() -> None:

@@ -1,0 +1,78 @@
+"""A store's id changes with the code that it may run, and not with its data or its location."""
+
+import sys
+from types import ModuleType
+
+import pytest
+
+from raftify_ffi._apply.store_code import store_code_id
+
+HELPERS = """
+def save(row):
+    return "saved"
+
+def unused():
+    return "unused"
+"""
+
+STORE = """
+import shop_helpers
+
+NODE_ID = 1
+
+def logged(function):
+    return lambda *arguments: function(*arguments)
+
+class Pool:
+    def connect(self):
+        return "connected"
+
+class Base:
+    @staticmethod
+    def check(data):
+        return data in {"a", "b", "checked"}
+
+class Store(Base):
+    def __init__(self, pool):
+        self.pool = pool
+        self.rows = [NODE_ID]
+
+    @logged
+    def apply(self, data):
+        return [shop_helpers.save(row) for row in "applied"]
+
+store = Store(Pool())
+"""
+
+
+def id_after(monkeypatch, old="", new="", directory="/srv"):
+    for name, source in (("shop_helpers", HELPERS), ("shop_store", STORE)):
+        module = ModuleType(name)
+        module.__file__ = f"{directory}/{name}.py"
+        monkeypatch.setitem(sys.modules, name, module)
+        exec(compile(source.replace(old, new), module.__file__, "exec"), vars(module))
+    return store_code_id(module.store)
+
+
+@pytest.mark.parametrize("edited", ['"applied"', '"saved"', '"connected"', '"checked"'])
+def test_an_edit_of_code_that_the_store_uses_changes_the_id(monkeypatch, edited):
+    assert id_after(monkeypatch, edited, '"fixed"') != id_after(monkeypatch)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [("NODE_ID = 1", "NODE_ID = 2"), ('"unused"', '"edited"'), ("class Pool", "# moved\nclass Pool")]
+)
+def test_data_paths_and_other_code_do_not_change_the_id(monkeypatch, old, new):
+    assert id_after(monkeypatch, old, new, directory="/opt") == id_after(monkeypatch)
+
+
+def test_a_lazy_proxy_is_not_evaluated():
+    class Proxy:
+        def __getattribute__(self, name):
+            raise AssertionError(name)
+
+    class Store:
+        def __init__(self):
+            self.settings = Proxy()
+
+    assert store_code_id(Store()) == store_code_id(Store())
