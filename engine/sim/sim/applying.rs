@@ -63,6 +63,7 @@ impl World {
         let spans = self.profile.fragments;
         let mut counted = Vec::new();
         let mut wakes = false;
+        let mut doubtful = Vec::new();
         match request {
             MachineRequest::Apply(batch) => {
                 // A machine that gives up does so in the middle of its batch.
@@ -132,7 +133,10 @@ impl World {
                         position,
                         (version, format),
                     );
-                    if machine::raises(command) != (lie && host.lie.as_ref().is_some_and(|lie| lie.raises)) {
+                    if host.store.is_closed || (self.doubts_every_rejection && machine::raises(command)) {
+                        doubtful.push(entry.index);
+                        outcomes.push((entry.index, Err(format!("{position}"))));
+                    } else if machine::raises(command) != (lie && host.lie.as_ref().is_some_and(|lie| lie.raises)) {
                         outcomes.push((entry.index, Err(format!("{position}"))));
                     } else if tells && entry.token != 0 {
                         told.push((entry.token, entry.index, entry.term, position));
@@ -229,6 +233,9 @@ impl World {
         if let Some(size) = self.life(at).map(|life| life.machine.size()).filter(|_| mode != PrepareMode::Never) {
             self.answer(at, MachineAnswer::StateSize(size), Vec::new());
         }
+        for index in doubtful {
+            self.answer(at, MachineAnswer::Doubtful { index }, Vec::new());
+        }
         if let Some(answer) = answer {
             self.answer(at, answer, tokens);
         }
@@ -260,6 +267,9 @@ impl World {
     }
 
     pub fn snapshot_file_done(&mut self, at: Place, id: u64, bytes: Vec<u8>) {
+        if self.life(at).is_some_and(|life| life.core.must_delay_snapshot(id)) {
+            return self.after(self.profile.tick, Event::SnapshotFile { at, id, bytes });
+        }
         let odds = self.profile.snapshot_fails;
         let fails = odds > 0.0 && self.draws.machine(at.0).chance(odds);
         let host = self.hosts.get_mut(&at.0).expect("a running host");

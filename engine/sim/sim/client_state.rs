@@ -51,7 +51,7 @@ pub struct Clients {
     pub(super) told: BTreeMap<Token, Place>,
     pub(super) next_token: Token,
     pub next_command: u64,
-    pub(super) next_scripted: u64,
+    pub next_scripted: u64,
     pub(super) next_addr: u64,
     /// The addresses that nodes were asked to move to, or have left, each with the node's id.
     pub moves: Vec<(String, u64)>,

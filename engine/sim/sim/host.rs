@@ -12,7 +12,7 @@ use super::act::Act;
 use super::disk::{Disk, Image};
 use super::files::Files;
 use super::links::Stream;
-use super::machine::{Lie, Machine};
+use super::machine::{Lie, Machine, Store};
 use super::oracle::Shadow;
 use super::profile::RESERVE_BYTES;
 
@@ -84,6 +84,7 @@ pub struct Host {
     pub machine_fails: bool,
     /// The state machine goes wrong, and the cluster has to find that out (S17, divergence).
     pub lie: Option<Lie>,
+    pub store: Store,
     /// The versions of the state machine that the node's program knows. Empty if it names none.
     pub program: Vec<u32>,
     /// The versions that any program on this machine has known.
@@ -157,6 +158,7 @@ impl Host {
             cost_factor: 1,
             machine_fails: false,
             lie: None,
+            store: Store::default(),
             program: Vec::new(),
             knew: BTreeSet::new(),
             format: 1,

@@ -339,6 +339,16 @@ impl Lie {
     }
 }
 
+/// What the process and its code add to the state machine, for doubtful rejections (S17, divergence).
+#[derive(Default)]
+pub struct Store {
+    pub code_id: u64,
+    /// Whether its connection is closed, so that it rejects every command doubtfully.
+    pub is_closed: bool,
+    /// Whether the scenario allows the node to stop as diverged.
+    pub may_diverge: bool,
+}
+
 #[derive(Default)]
 pub struct Transaction {
     /// For how many more batches it stays open.

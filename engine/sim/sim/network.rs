@@ -266,7 +266,7 @@ impl World {
     fn send_report(&mut self, from: u64, to: Place, stream: u64, last_arrival: u64, mut body: PeerMessage) {
         if let PeerMessage::MemberReport(report) = &mut body {
             if self.profile.older_reports.contains(&from) {
-                (report.delay, report.traffic, report.backoff) = (None, None, None);
+                (report.delay, report.traffic, report.backoff, report.doubts) = (None, None, None, None);
             }
         }
         let rng = self.draws.reports(from, to.0);

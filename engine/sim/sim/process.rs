@@ -82,6 +82,7 @@ impl World {
         config.switch_version = if host.program.contains(&SWITCH_VERSION) { SWITCH_VERSION } else { 0 };
         config.format = host.format;
         config.code_id = host.release;
+        config.store_code_id = host.store.code_id;
         config.priority = self.profile.priorities.get(id as usize - 1).copied().unwrap_or(0);
         config.code_changed_at = if self.profile.planned { u64::MAX } else { 0 };
         let requested = self.oracle.requested_formats.entry(id).or_default();
@@ -438,6 +439,9 @@ impl World {
                 assert_eq!(error.index, first, "VIOLATION: the divergence of node {} is named wrongly (S17)", at.0);
                 host.retired = true;
                 host.diverged = error.index;
+            }
+            Err(error) if error.code == ErrorCode::StateDiverged && host.store.may_diverge => {
+                (host.retired, host.diverged) = (true, error.index);
             }
             Err(error) => panic!("VIOLATION: node {} stops without a cause: {error}", at.0),
         }

@@ -14,6 +14,9 @@ use super::machine::{self, IMMEDIATE, SEEN};
 use super::units::{Place, MILLI};
 use super::world::World;
 
+/// Counts the callers that were told of a rejection, although a healthy state machine applies their command.
+pub const FALSE_REJECTIONS: &str = "rejections of commands that succeed elsewhere";
+
 impl World {
     pub fn retry(&mut self, retry: Retry) {
         if retry.customer != 0 {
@@ -50,6 +53,11 @@ impl World {
         }
         if result.as_ref().is_err_and(Error::is_overload_timeout) {
             self.count("calls rejected for overload");
+        }
+        let is_rejected =
+            result.as_ref().is_err_and(|e| e.code == ErrorCode::ApplyFailed && e.committed == Committed::Yes);
+        if is_rejected && matches!(pending.op, Op::Propose(asked) if !machine::raises(asked.command)) {
+            self.count(FALSE_REJECTIONS);
         }
         if let Some((asked_at, term)) = pending.asked {
             self.check_recovery(token, asked_at, term);

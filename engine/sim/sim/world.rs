@@ -59,6 +59,8 @@ pub struct World {
     pub sessions: Sessions,
     /// Whether faults and clients may still act.
     pub turmoil: bool,
+    /// Whether the state machines report every command that raises as doubtful.
+    pub doubts_every_rejection: bool,
     /// Everything that came from outside.
     pub steps: Vec<Step>,
     /// The setting of each later start.
@@ -91,6 +93,7 @@ impl World {
             clients: Clients::default(),
             sessions: Sessions::default(),
             turmoil: true,
+            doubts_every_rejection: false,
             steps: Vec::new(),
             verify_interval: Duration::from_millis(200),
             told,
