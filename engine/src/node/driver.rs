@@ -127,6 +127,8 @@ struct Driver {
     disk_state: DiskState,
     backups: backups::Backups,
     own_files: OwnFiles,
+    /// The snapshot request whose state is written, but includes a doubtful rejection (S17, divergence).
+    delayed_snapshot: Option<u64>,
     /// Set while a closing node waits for its commands or its open transaction: when it began to close, and its timeout.
     draining: Option<(Instant, Duration)>,
     /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
@@ -284,6 +286,7 @@ impl Driver {
             disk_state: DiskState::Ok,
             backups: Default::default(),
             own_files: OwnFiles::default(),
+            delayed_snapshot: None,
             draining: None,
             retiring: None,
             stop: None,
@@ -485,6 +488,9 @@ impl Driver {
         }
         self.watch_members();
         self.log_disk_state();
+        if let Some(id) = self.delayed_snapshot.take() {
+            self.complete_snapshot(id, Ok(()));
+        }
         self.backups.tick(&mut self.core);
         self.keep_log_for_archivers();
         let waiters = &self.waiters;
