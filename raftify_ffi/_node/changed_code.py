@@ -176,7 +176,7 @@ class CodeWatch:
             await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def keep_record(self) -> None:
-        """Writes the record again whenever it is lost, until this is cancelled (S62, own files)."""
+        """Writes the record again whenever it is lost, until this is cancelled (S51, own files)."""
         while True:
             await asyncio.sleep(_RECORD_CHECK_INTERVAL_S)
             try:

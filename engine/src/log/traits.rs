@@ -31,7 +31,7 @@ pub trait LogReader: Send {
     /// longer does, returns `Ok` with fewer entries or none.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, Error>;
 
-    /// Returns the newest file that the log needs and that is no longer in place (S62, own files).
+    /// Returns the newest file that the log needs and that is no longer in place (S51, own files).
     fn lost_file(&self) -> Option<LostFile>;
 }
 

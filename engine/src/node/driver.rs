@@ -98,7 +98,7 @@ struct Driver {
     /// Handshakes from nodes whose latest start is not yet in the log. They are answered once a roll call records
     /// it (S21, older copies).
     uncalled: Vec<(Hello, oneshot::Sender<Welcome>)>,
-    /// Handshakes in either direction that wait for a probe (S60, running copies).
+    /// Handshakes in either direction that wait for a probe (S50, running copies).
     unscreened: Vec<Incoming>,
     /// Peers whose certificate this node rejects, or which reject this node's, with the reason.
     distrust: BTreeMap<NodeId, String>,

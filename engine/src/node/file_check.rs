@@ -1,4 +1,4 @@
-//! Checks that the files which the next start needs are still in place: the log's, and its snapshot (S62, own files).
+//! Checks that the files which the next start needs are still in place: the log's, and its snapshot (S51, own files).
 //! It runs on the worker thread.
 
 use std::os::unix::fs::MetadataExt;

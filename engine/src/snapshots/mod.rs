@@ -135,7 +135,7 @@ impl SnapshotDir {
         (sizes(WHOLE).collect(), sizes(UNFINISHED).chain(sizes(PART)).sum())
     }
 
-    /// Creates `snapshots/` again if another program has deleted it (S62, own files). If the log is gone too, the node's
+    /// Creates `snapshots/` again if another program has deleted it (S51, own files). If the log is gone too, the node's
     /// whole directory is being removed, and must not reappear.
     fn recreate(&self) -> Result<()> {
         let is_deleted = !self.path.exists() && self.path.with_file_name(LOG_DIR).is_dir();

@@ -1,4 +1,4 @@
-//! Keeps a copy of a directory away from its original's cluster (S60, running copies).
+//! Keeps a copy of a directory away from its original's cluster (S50, running copies).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Acts on the host's checks of the node's files (S62, own files).
+//! Acts on the host's checks of the node's files (S51, own files).
 
 use super::Core;
 use crate::types::error::Error;

@@ -72,7 +72,7 @@ impl Core {
         }
     }
 
-    /// The members' addresses for clients. It omits any that this node would not dial itself (S60,
+    /// The members' addresses for clients. It omits any that this node would not dial itself (S50,
     /// running copies).
     pub fn published_addrs(&self) -> BTreeMap<NodeId, String> {
         let members = self.local.cluster.members().iter();

@@ -1,4 +1,4 @@
-//! Detects a copy of a member's directory that runs beside its original (S60, running copies).
+//! Detects a copy of a member's directory that runs beside its original (S50, running copies).
 //!
 //! A handshake cannot tell a copy from a member that has restarted or moved: each has the member's directory and a new
 //! start number. So the handshake waits for a *probe*, which asks who answers at the member's recorded address.

@@ -1,4 +1,4 @@
-//! Tests of S60: a copy of a directory leaves its original alone, and a member that has moved keeps working.
+//! Tests of S50: a copy of a directory leaves its original alone, and a member that has moved keeps working.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Decides which recorded addresses a moved node must not use (S60, running copies).
+//! Decides which recorded addresses a moved node must not use (S50, running copies).
 //!
 //! If a node and its `peers` all have new addresses, either the cluster has moved, or this is a copy of it. In both
 //! cases the node needs none of the recorded addresses, and in the second they lead to the original cluster. So it

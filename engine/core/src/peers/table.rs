@@ -140,7 +140,7 @@ pub(crate) struct PeerTable {
     pub(super) parted: BTreeSet<NodeId>,
     pub(super) reports: Reports,
     pub(super) copies: Copies,
-    /// This node's former address, until a probe has found no original there (S60, running copies).
+    /// This node's former address, until a probe has found no original there (S50, running copies).
     pub(super) own_probe: Option<String>,
     /// The last index of the log, if this start has left the recorded addresses behind. Otherwise 0.
     pub(super) departed_at: u64,
@@ -500,7 +500,7 @@ impl PeerTable {
         }
     }
 
-    /// Whether a recorded address may lead to the cluster that this node was copied from (S60, running copies).
+    /// Whether a recorded address may lead to the cluster that this node was copied from (S50, running copies).
     fn is_withheld(&self, local: &Local, member: &Member) -> bool {
         self.own_probe.is_some() || local.identity.past.left_behind.get(&member.id) == Some(&member.addr)
     }

@@ -1,4 +1,4 @@
-//! Replaces a snapshot whose file is lost, while the state machine still has the state (S62, own files).
+//! Replaces a snapshot whose file is lost, while the state machine still has the state (S51, own files).
 //!
 //! If nothing was applied since, the new snapshot has the same index. A false report costs one snapshot, and removes
 //! nothing that the log needs.

@@ -30,7 +30,7 @@ pub struct Past {
     pub starts: Vec<u64>,
     /// Why this directory is known to have been rolled back, or to be a copy of a running one; empty if it is not.
     pub went_back: String,
-    /// The members' addresses from before they moved together, including this node's own (S60, running copies).
+    /// The members' addresses from before they moved together, including this node's own (S50, running copies).
     pub left_behind: BTreeMap<NodeId, String>,
 }
 

@@ -116,7 +116,7 @@ pub struct Hello {
     /// Whether a `MemberReport` follows the handshake (S41, graceful stop). 0.6.0 sends one without saying so.
     #[prost(bool, tag = "51")]
     pub sends_reports: bool,
-    /// The members' former addresses, which a node that joins must not dial either (S60, running copies).
+    /// The members' former addresses, which a node that joins must not dial either (S50, running copies).
     #[prost(btree_map = "uint64, string", tag = "60")]
     pub left_behind: BTreeMap<u64, String>,
 }
@@ -153,7 +153,7 @@ pub enum Verdict {
     WentBack = 7,
     /// The committed entries of the two nodes conflict. Returned only to nodes that send their history.
     Parted = 8,
-    /// The sender's directory is a copy, and its original is running (S60, running copies).
+    /// The sender's directory is a copy, and its original is running (S50, running copies).
     Copy = 9,
 }
 

@@ -153,7 +153,7 @@ impl Pool {
     }
 
     /// Drops the ready segments that another program has deleted. They hold no data, but a write to one would stop the
-    /// node (S62, own files).
+    /// node (S51, own files).
     fn forget_deleted(&mut self) {
         let held = &mut self.held;
         self.ready.retain(|file| {

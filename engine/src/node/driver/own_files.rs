@@ -1,4 +1,4 @@
-//! Schedules the checks of the node's files, and reports what they find (S62, own files).
+//! Schedules the checks of the node's files, and reports what they find (S51, own files).
 
 use std::time::Duration;
 

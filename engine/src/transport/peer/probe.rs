@@ -1,4 +1,4 @@
-//! Asks which process answers at an address (S60, running copies).
+//! Asks which process answers at an address (S50, running copies).
 
 use bytes::Bytes;
 use prost::Message;
