@@ -26,7 +26,7 @@ class Moment:
 
     __slots__ = (
         "_alarmed", "_changed", "_entry", "_format", "_index_gaps", "_prefix_lengths", "_random", "_restore_id",
-        "_strict", "_term", "_term_start", "index", "now", "version",
+        "_strict", "_term", "index", "now", "version",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -48,9 +48,6 @@ class Moment:
         self._strict = True
         #: Set on this node when a command sets an alarm, or when a new state may contain alarms (`timed.py`).
         self._alarmed = asyncio.Event()
-        #: The term of the last time report that this node has applied, and when its leader started counting, by the
-        #: log's clock. It is only for estimates (`timed.py`).
-        self._term_start = -1, 0.0
         #: The queries that the command has reported as changed, with their arguments. None if this node has no watches
         #: (`watch_index.py`).
         self._changed: set[tuple[Any, ...]] | None = None
@@ -93,7 +90,8 @@ class Moment:
         """Gives an older release's pickle the attributes that were added since."""
         Moment.__init__(self)
         for name, value in state[1].items():
-            setattr(self, name, value)
+            if name != "_term_start":  # releases up to 0.7.0 have it
+                setattr(self, name, value)
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Moment:
         """Returns the running command's context if there is one, so that a part copied by a command shares it."""

@@ -63,6 +63,8 @@ class Alarms(Replicated):
     _due: Annotated[ByteTable, Derived(ByteTable)]
     #: For `fresh` and `times`.
     _account: Annotated[Account, Derived(Account)]
+    #: When the last report was logged, unless this node has loaded a snapshot since. It is only for estimates.
+    _reported_at: Annotated[float | None, Derived(lambda: None)]
 
     def __init__(self) -> None:
         self.passed, self.term, self.told = 0.0, 0, 0.0
@@ -135,7 +137,7 @@ class Alarms(Replicated):
             return  # another node leads now, and is counting the same time
         self.passed += max(0.0, at - (self.told if term == self.term else 0.0))
         self.term, self.told = term, at
-        self.raft._term_start = term, self.raft.now - at
+        self._reported_at = self.raft.now
         counting = []
         for name, (index, _) in self.fresh.items():
             if index > seen:
@@ -158,9 +160,8 @@ class Alarms(Replicated):
             return self.raft.now + self.fresh[name][1]
         if name not in self.times:
             return None
-        term, start = self.raft._term_start
         # A node that has loaded a snapshot only knows that the report was no later than the last command.
-        reported = start + self.told if term == self.term else self.raft.now
+        reported = self.raft.now if self._reported_at is None else self._reported_at
         return reported + self.times[name] - self.passed
 
     def ringing(self) -> str | None:
@@ -173,7 +174,7 @@ class Alarms(Replicated):
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Rebuilds the index, because the pickles of each release have another one."""
-        vars(self).update(state, _due=ByteTable(), _account=Account())
+        vars(self).update(state, _due=ByteTable(), _account=Account(), _reported_at=None)
         vars(self).pop("heap", None)
         for _ in self._finish_loading():
             pass

@@ -4,11 +4,14 @@ from datetime import datetime, timezone
 
 import pytest
 
-from raftify_ffi import InvalidArgument, Refused
+from raftify_ffi import InvalidArgument, Refused, Timed
+from raftify_ffi._node.alarm_clock import internal_call
+from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.schedule import Times, next_time
 from raftify_ffi.kit._queues.state import Queues
 from support.kit.clock import later
+from support.replicated.replica import Replica
 
 HOUR = 3600.0
 
@@ -184,6 +187,19 @@ def test_the_next_firing_of_a_periodic_timer_is_estimated() -> None:
     queues.raft.now -= 60
     later(queues, HOUR - 600)
     assert fired(queues) == 1 and queues.estimated_firings(["cleanup"]) == [start + 2 * HOUR]
+
+
+def test_the_time_report_of_another_part_does_not_move_the_estimate_of_a_timer() -> None:
+    replica = Replica(SharedState)
+    machine = replica.machine
+    replica.apply(internal_call(machine, ("queues",), Queues.every, "cleanup", HOUR, "jobs", b""))
+    replica.apply(internal_call(machine, ("queues",), Timed.pass_time, 1, 1.0, machine.index))
+    started_at = replica.state.raft.now
+
+    # Each part counts from its own last report, which may be long before this term.
+    replica.apply(internal_call(machine, ("dicts",), Timed.pass_time, 1, 24 * HOUR, machine.index))
+
+    assert replica.state.queues.estimated_firings(["cleanup"]) == [started_at + HOUR]
 
 
 def test_replacing_a_timer_many_times_keeps_the_dates_of_the_others_and_bounds_the_stale_ones() -> None:
