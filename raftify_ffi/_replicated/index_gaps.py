@@ -22,6 +22,9 @@ class IndexGap(NamedTuple):
     after: int
     until: int
 
+    def covers(self, index: int) -> bool:
+        return self.after < index <= self.until
+
 
 def merged(gaps: Iterable[IndexGap]) -> tuple[IndexGap, ...]:
     """Returns the gaps in order. Of those that follow the same command, it keeps the longest."""

@@ -521,8 +521,7 @@ class Dicts(Timed):
             )
         if RUNNING.asks:
             self._check_not_undone(name, version)
-            # Only the version of a change can be told from an undone one later. `_last_version` may be of an empty write.
-            last_version = self._newest_known_change(name, math.inf)
+            last_version = self._version_to_resume_from(name)
         else:  # a command of the application, whose result must be the same on every node and release
             last_version = self._last_version
 
@@ -535,12 +534,19 @@ class Dicts(Timed):
         """Raises `Refused` if the version is of a write that a restore or a recovery has undone."""
         for gap in self.raft._index_gaps:
             # Versions can run ahead of the log index, so the last changes that were kept may be inside the gap too.
-            if gap.after < version <= gap.until and version > self._newest_known_change(name, gap.until):
+            if gap.covers(version) and version > self._newest_known_change(name, gap.until):
                 raise Refused(
                     f"the cluster was restored to a state before version {version}, so changes to the dict "
                     f"{name[:QUOTED_CHARS]!r} may have been undone; read the dict again, then resume",
                     code="begin_again",
                 )
+
+    def _version_to_resume_from(self, name: str) -> int:
+        """Returns a version for a reader that has all changes of a dict. It is never mistaken for an undone one."""
+        version = self._newest_known_change(name, math.inf)  # `_last_version` may be of an empty write
+        if any(gap.covers(version) for gap in self.raft._index_gaps):
+            return self.newest(name)  # the change of another dict is known only while the history retains it
+        return version
 
     def _newest_known_change(self, name: str, limit: float) -> int:
         """Returns the highest version up to `limit` of a change that is retained, or that a reader of this dict may have."""

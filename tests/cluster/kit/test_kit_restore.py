@@ -113,6 +113,22 @@ async def test_a_feed_that_starts_after_a_restore_is_not_interrupted(tmp_path: P
         assert (await anext(changes)).value == 5
 
 
+async def test_the_feed_of_a_quiet_dict_outlasts_the_history_from_before_a_restore(tmp_path: Path) -> None:
+    (addr,) = free_addrs(1)
+    async with prices_in(tmp_path / "old", addr) as (node, prices):
+        await prices.set("tea", 3)
+        await kit.on(node).within(TIMEOUT).dict("stock").update({str(number): 0 for number in range(100)})
+        await node.backup(tmp_path / "backup")
+
+    rebuild(tmp_path / "backup", tmp_path / "new", {1: addr})
+    async with prices_in(tmp_path / "new", addr) as (node, prices):
+        changes = prices.changes(since=0)
+        assert (await anext(changes)).key == "tea"
+        await kit.on(node).within(TIMEOUT).dict("stock").update({str(number): 1 for number in range(10_000)})
+        await prices.set("milk", 1)
+        assert (await anext(changes)).key == "milk"
+
+
 async def test_every_member_knows_the_undone_versions_and_a_stale_one_invents_none(tmp_path: Path) -> None:
     peers = dict(enumerate(free_addrs(3), start=1))
     async with prices_in(tmp_path / "old", peers[1]) as (node, prices):
