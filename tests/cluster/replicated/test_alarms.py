@@ -12,7 +12,7 @@ import pytest
 from raftify_ffi import MemberUnreachable, RaftServiceClient, kit
 from raftify_ffi._node.unreported_time import FILE_NAME
 from raftify_ffi.testing import RaftClusters
-from support.harness import LoopCluster
+from support.harness import LoopCluster, free_addrs, nodes_at
 from support.polling import TIMEOUT, until
 from support.replicated.alarms import Guests
 
@@ -165,3 +165,14 @@ async def test_a_node_restarts_without_its_saved_time(
 
     await has_reported(cluster)
     assert ("alarms may be up to" in caplog.text) == (fault == "unwritable")
+
+
+async def test_a_node_whose_directory_is_gone_does_not_warn_of_late_alarms(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with nodes_at(tmp_path / "logs", {1: free_addrs(1)[0]}, lambda _: Guests()) as (node,):
+        await node.call(Guests.come, "ann", HOUR_S)
+        await until(lambda: node.store.alarms.times)
+        (tmp_path / "logs").rename(tmp_path / "elsewhere")
+
+    assert FILE_NAME not in caplog.text
