@@ -25,8 +25,8 @@ class Moment:
     """The context of the current or most recent command. It is identical on every node and in every replay."""
 
     __slots__ = (
-        "_alarmed", "_changed", "_entry", "_format", "_index_gaps", "_prefix_lengths", "_random", "_restore_id",
-        "_strict", "_term", "index", "now", "version",
+        "_alarmed", "_changed", "_entry", "_format", "_index_gaps", "_prefix_lengths", "_random", "_reported_at",
+        "_restore_id", "_strict", "_term", "index", "now", "version",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -48,6 +48,8 @@ class Moment:
         self._strict = True
         #: Set on this node when a command sets an alarm, or when a new state may contain alarms (`timed.py`).
         self._alarmed = asyncio.Event()
+        #: When each part's last time report was logged, by its `term` and `told`. It is only for estimates (`timed.py`).
+        self._reported_at: dict[tuple[int, float], float] = {}
         #: The queries that the command has reported as changed, with their arguments. None if this node has no watches
         #: (`watch_index.py`).
         self._changed: set[tuple[Any, ...]] | None = None

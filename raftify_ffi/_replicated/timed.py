@@ -63,8 +63,6 @@ class Alarms(Replicated):
     _due: Annotated[ByteTable, Derived(ByteTable)]
     #: For `fresh` and `times`.
     _account: Annotated[Account, Derived(Account)]
-    #: When the last report was logged, unless this node has loaded a snapshot since. It is only for estimates.
-    _reported_at: Annotated[float | None, Derived(lambda: None)]
 
     def __init__(self) -> None:
         self.passed, self.term, self.told = 0.0, 0, 0.0
@@ -136,8 +134,9 @@ class Alarms(Replicated):
         if term != self.raft._term:
             return  # another node leads now, and is counting the same time
         self.passed += max(0.0, at - (self.told if term == self.term else 0.0))
+        self.raft._reported_at.pop((self.term, self.told), None)
         self.term, self.told = term, at
-        self._reported_at = self.raft.now
+        self.raft._reported_at[term, at] = self.raft.now
         counting = []
         for name, (index, _) in self.fresh.items():
             if index > seen:
@@ -161,7 +160,7 @@ class Alarms(Replicated):
         if name not in self.times:
             return None
         # A node that has loaded a snapshot only knows that the report was no later than the last command.
-        reported = self.raft.now if self._reported_at is None else self._reported_at
+        reported = self.raft._reported_at.get((self.term, self.told), self.raft.now)
         return reported + self.times[name] - self.passed
 
     def ringing(self) -> str | None:
@@ -174,7 +173,7 @@ class Alarms(Replicated):
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Rebuilds the index, because the pickles of each release have another one."""
-        vars(self).update(state, _due=ByteTable(), _account=Account(), _reported_at=None)
+        vars(self).update(state, _due=ByteTable(), _account=Account())
         vars(self).pop("heap", None)
         for _ in self._finish_loading():
             pass
