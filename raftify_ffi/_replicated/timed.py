@@ -134,8 +134,9 @@ class Alarms(Replicated):
         if term != self.raft._term:
             return  # another node leads now, and is counting the same time
         self.passed += max(0.0, at - (self.told if term == self.term else 0.0))
+        self.raft._reported_at.pop((self.term, self.told), None)
         self.term, self.told = term, at
-        self.raft._term_start = term, self.raft.now - at
+        self.raft._reported_at[term, at] = self.raft.now
         counting = []
         for name, (index, _) in self.fresh.items():
             if index > seen:
@@ -158,9 +159,8 @@ class Alarms(Replicated):
             return self.raft.now + self.fresh[name][1]
         if name not in self.times:
             return None
-        term, start = self.raft._term_start
         # A node that has loaded a snapshot only knows that the report was no later than the last command.
-        reported = start + self.told if term == self.term else self.raft.now
+        reported = self.raft._reported_at.get((self.term, self.told), self.raft.now)
         return reported + self.times[name] - self.passed
 
     def ringing(self) -> str | None:
