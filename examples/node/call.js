@@ -19,15 +19,12 @@ if (name === undefined) {
 const client = new Client(addrs, { session: true });
 try {
   const known = decodeResult(await client.query(encodeCall('raftify', 1, 'interface', [])));
-  const className = known.get('class');
-  const methods = new Map(known.get('methods').map((method) => [method.get('name'), method]));
-  const method = methods.get(name);
+  const method = known.methods.find((/** @type {{ name: string }} */ method) => method.name === name);
   if (method === undefined) {
-    throw new Error(`${className} has no ${name}; it has ${[...methods.keys()].join(', ')}`);
+    throw new Error(`${known.class} has no ${name}; it has ${known.methods.map((one) => one.name).join(', ')}`);
   }
-  const parameters = method.get('parameters').map((parameter) => Object.fromEntries(parameter));
-  const call = encodeCall(className, known.get('version'), name, values(parameters, given));
-  const answer = method.get('kind') === 'command' ? await client.propose(call) : await client.query(call);
+  const call = encodeCall(known.class, known.version, name, values(method.parameters, given));
+  const answer = method.kind === 'command' ? await client.propose(call) : await client.query(call);
   console.log(formatJson(decodeResult(answer)));
 } catch (error) {
   // This includes exceptions that the Python method raised.

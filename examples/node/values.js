@@ -1,8 +1,6 @@
 /**
  * Converts between JSON text and the MessagePack values of a replicated Python class, without rounding integers or
  * decimals. JSON.parse and JSON.stringify alone would pass every number through a 64-bit float.
- *
- * Dicts and records are Maps, because an object moves keys such as "7" to the front, and treats "__proto__" specially.
  */
 import { decode, decodeTimestampToTimeSpec, encode, EXT_TIMESTAMP, ExtData, ExtensionCodec } from '@msgpack/msgpack';
 import { ANY, parseType } from './types.js';
@@ -19,8 +17,11 @@ const MAP = { short: 0x80, long: 0xdf };
 
 const INTEGER = /^-?\d+$/;
 
-/** Both parsers build objects. With this prefix, every key is an ordinary one, until `withMaps` removes it. */
+/** Both parsers build objects. With this prefix, every key is an ordinary one, until `withoutPrefixes` removes it. */
 const KEY_PREFIX = '$';
+
+/** The original order of each parsed object's keys. An object itself moves keys such as "7" to the front. */
+const keyOrders = new WeakMap();
 
 /** Decodes the keys that are strings. It wraps them, because the library rejects the string "__proto__". */
 const keyDecoder = {
@@ -48,20 +49,31 @@ export function parseJson(json) {
     numerals.push(new Numeral(token));
     return String(numerals.length - 1);
   });
-  return withMaps(JSON.parse(withIndexes, (_, value) => (typeof value === 'number' ? numerals[value] : value)));
+  return withoutPrefixes(JSON.parse(withIndexes, (_, value) => (typeof value === 'number' ? numerals[value] : value)));
 }
 
 /** Decodes a result. Integers beyond 32 bits become BigInts. @param {Uint8Array} bytes @returns {any} */
 export function decodeResult(bytes) {
   const mapKeyConverter = (/** @type {unknown} */ key) => KEY_PREFIX + keyText(key);
-  return withMaps(decode(bytes, { useBigInt64: true, extensionCodec, keyDecoder, mapKeyConverter }));
+  return withoutPrefixes(decode(bytes, { useBigInt64: true, extensionCodec, keyDecoder, mapKeyConverter }));
 }
 
-/** Replaces each object, whose keys have the prefix, by a Map. @param {any} value @returns {any} */
-function withMaps(value) {
-  if (Array.isArray(value)) return value.map(withMaps);
+/** Removes the prefix from all keys, and records their order. @param {any} value @returns {any} */
+function withoutPrefixes(value) {
+  if (Array.isArray(value)) return value.map(withoutPrefixes);
   if (!isPlainObject(value)) return value;
-  return new Map(Object.entries(value).map(([key, item]) => [key.slice(KEY_PREFIX.length), withMaps(item)]));
+
+  const entries = Object.entries(value).map(([key, item]) => [key.slice(KEY_PREFIX.length), withoutPrefixes(item)]);
+  const keys = entries.map(([key]) => key);
+  const object = Object.fromEntries(entries);
+  keyOrders.set(object, keys);
+  return object;
+}
+
+/** Returns an object's entries in their original order, followed by any that were added. @param {any} object */
+function orderedEntries(object) {
+  const original = (keyOrders.get(object) ?? []).filter((key) => Object.hasOwn(object, key));
+  return [...new Set([...original, ...Object.keys(object)])].map((key) => [key, object[key]]);
 }
 
 /** Formats a decoded result. @param {any} value @returns {string} */
@@ -71,9 +83,9 @@ export function formatJson(value) {
   if (Object.is(value, -0)) return '-0.0';
   if (value instanceof ExtData) return JSON.stringify(isoTime(value));
   if (Array.isArray(value)) return `[${value.map(formatJson).join(',')}]`;
-  if (!(value instanceof Map)) return JSON.stringify(value);
+  if (!isPlainObject(value)) return JSON.stringify(value);
 
-  const entries = [...value].map(([key, item]) => `${JSON.stringify(key)}:${formatJson(item)}`);
+  const entries = orderedEntries(value).map(([key, item]) => `${JSON.stringify(key)}:${formatJson(item)}`);
   return `{${entries.join(',')}}`;
 }
 
@@ -98,7 +110,7 @@ export function encodeCall(className, version, method, args) {
 function encodeValue(value, type) {
   if (value instanceof Numeral) return encodeNumeral(value.text, type);
   if (Array.isArray(value)) return encodeArray(value, type);
-  if (value instanceof Map) return encodeMap(value, type);
+  if (isPlainObject(value)) return encodeMap(value, type);
   return encode(value, { useBigInt64: true });
 }
 
@@ -109,13 +121,13 @@ function encodeArray(items, type) {
   return container(ARRAY, encoded);
 }
 
-/** @param {Map<string, unknown>} map @param {Type} type */
-function encodeMap(map, type) {
-  const member = type.find(({ kind, tag }) => kind === 'map' && matchesTag(tag && map.get(tag.field), tag));
+/** @param {Record<string, unknown>} object @param {Type} type */
+function encodeMap(object, type) {
+  const member = type.find(({ kind, tag }) => kind === 'map' && matchesTag(tag && object[tag.field], tag));
   const keys = member?.keys ?? ANY;
   const hasIntegerKeys = allows(keys, 'int') && !allows(keys, 'str');
 
-  const entries = [...map].map(([key, item]) => [
+  const entries = orderedEntries(object).map(([key, item]) => [
     hasIntegerKeys && INTEGER.test(key) ? encodeNumeral(key, keys) : encode(key),
     encodeValue(item, member?.fields?.get(key) ?? member?.items ?? ANY),
   ]);
@@ -179,7 +191,7 @@ function isoTime({ data }) {
 /** @param {unknown} key */
 function keyText(key) {
   if (key instanceof String || typeof key === 'number') return String(key);
-  return key instanceof ExtData ? isoTime(key) : formatJson(withMaps(key));
+  return key instanceof ExtData ? isoTime(key) : formatJson(withoutPrefixes(key));
 }
 
 /** @param {Type} type @param {string} kind */

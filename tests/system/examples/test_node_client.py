@@ -122,6 +122,19 @@ def test_a_method_gets_keys_in_the_order_of_the_argument_or_default(call: Call) 
     assert call("keys") == (0, '["b","10","__proto__","2"]')
 
 
+def test_a_program_that_imports_the_conversions_uses_plain_objects(program: Program) -> None:
+    source = """
+        import { decodeResult, encodeCall, formatJson } from './values.js';
+        const call = encodeCall('Shop', 1, 'put', [{ name: 'stock', type: 'dict[int, int]', value: { 7: 2n ** 60n } }]);
+        const { stock } = decodeResult(call)[3];
+        stock.added = stock[7];
+        delete stock[7];
+        console.log(call.includes(Buffer.of(0x81, 7)), formatJson({ stock }));
+    """
+    done = run_command(["node", "--input-type=module", "-e", source], Path(program.command[1]).parent)
+    assert done.stdout == f'true {{"stock":{{"added":{2**60}}}}}\n', done.stderr
+
+
 def test_defaults_are_sent_back_exactly(call: Call) -> None:
     assert call("defaults") == (0, '[9223372036854775809,"2024-02-29T12:00:00.123456Z"]')
 
