@@ -112,6 +112,16 @@ def _processes_in_proc() -> list[_Process]:
     return processes
 
 
+def _ignored_signals(pid: int) -> set[int]:
+    """Returns nothing if the system does not list them."""
+    with suppress(OSError), open(f"/proc/{pid}/status", "rb") as file:
+        for line in file:
+            if line.startswith(b"SigIgn:"):
+                mask = int(line.split()[1], 16)
+                return {number for number in signal.valid_signals() if mask & (1 << (number - 1))}
+    return set()
+
+
 def _processes_from_ps() -> list[_Process]:
     import subprocess
 
@@ -137,7 +147,7 @@ class _Guard:
         self._cli = cli
         self._program = program
         self._tree = ProcessTree(program, os.getpid())
-        self._got_exit_signal = False
+        self._exit_signals: set[int] = set()
 
     def run(self) -> int:
         """Returns the program's exit code, as a shell would."""
@@ -151,7 +161,7 @@ class _Guard:
                 return 128 + signal.SIGKILL
 
         # A program that ends by itself may have started a daemon. An interrupted one has left its steps behind.
-        if code < 0 or (code > 0 and self._got_exit_signal):
+        if code < 0 or (code > 0 and self._exit_signals):
             self._stop_steps()
         return code if code >= 0 else 128 - code
 
@@ -169,7 +179,8 @@ class _Guard:
         if sys.platform != "linux":
             return
         while received := signal.sigtimedwait([*EXIT_SIGNALS, *USER_SIGNALS], 0):
-            if received.si_pid == self._program and os.getppid() == self._cli:
+            is_from_program = received.si_pid in {self._program, *(process.pid for process in self._tree.scan())}
+            if is_from_program and os.getppid() == self._cli:
                 os.kill(self._cli, received.si_signo)
 
     def _forward_signals(self) -> bool:
@@ -177,7 +188,7 @@ class _Guard:
         numbers = _receive(self._connection)
         for number in numbers:
             if number in EXIT_SIGNALS:
-                self._got_exit_signal = True
+                self._exit_signals.add(number)
                 self._tree.scan()  # as in `_kill`
             self._signal_group(number)
         return bool(numbers)
@@ -196,7 +207,8 @@ class _Guard:
     def _stop_steps(self) -> None:
         """Lets them clean up while the lock is still held."""
         for process in self._tree.scan():
-            was_signalled = self._got_exit_signal and process.group == self._program
+            # A shell starts its background steps with SIGINT and SIGQUIT ignored.
+            was_signalled = process.group == self._program and self._exit_signals - _ignored_signals(process.pid)
             if not was_signalled:
                 with suppress(ProcessLookupError, PermissionError):
                     os.kill(process.pid, signal.SIGTERM)

@@ -114,6 +114,15 @@ def test_the_steps_of_an_interrupted_script_clean_up_before_the_lock_is_released
         assert {path.stem for path in script.directory.glob("*.cleaned")} == set(KINDS)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only /proc lists the ignored signals")
+def test_a_background_step_that_ignores_ctrl_c_is_asked_to_exit(script: Script) -> None:
+    with script.start("lock", ["plain"]) as holder:
+        holder.wait_for_line("started")
+        holder.interrupt(signal.SIGINT)
+        assert holder.wait(TIMEOUT) == 128 + signal.SIGINT
+        assert (script.directory / "plain.cleaned").exists()
+
+
 @pytest.mark.deep
 def test_a_step_that_ignores_sigterm_is_killed_after_the_grace_period(script: Script) -> None:
     with script.start("lock", ["stubborn-session"], then="trap 'exit 3' INT; echo waits; wait") as holder:
@@ -143,8 +152,10 @@ def test_the_daemons_of_a_script_that_succeeds_keep_running(script: Script) -> N
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="macOS has no sigtimedwait")
-def test_a_script_can_signal_the_command_as_its_parent(script: Script) -> None:
-    with script.start("lock", [], then="trap 'exit 5' USR1; kill -USR1 $PPID; while :; do sleep 0.05; done") as holder:
+@pytest.mark.parametrize("sender", ["{}", "({}) & wait"], ids=["script", "subshell"])
+def test_a_script_can_signal_the_command_as_its_parent(script: Script, sender: str) -> None:
+    steps = sender.format("kill -USR1 $PPID; while :; do sleep 0.05; done")
+    with script.start("lock", [], then=f"trap 'exit 5' USR1; {steps}") as holder:
         assert holder.wait(TIMEOUT) == 5
 
 
