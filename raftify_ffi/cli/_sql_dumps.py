@@ -61,15 +61,19 @@ def opened(path: str) -> Iterator[Source]:
         yield source
 
 
-def is_loadable(source: Source) -> bool:
-    """Returns whether the input is a database or a dump, rather than a script. That can take reading all of it."""
+def is_loadable(source: Source, max_pause_s: float | None = None) -> bool:
+    """Returns whether the input is a database or a dump, rather than a script.
+
+    That can take reading all of it. Raises `TimeoutError` if it pauses for longer than `max_pause_s` before that is clear.
+    """
     if source.is_dump or source.is_database:
         return True
     if not source.starts_as_python_dump:
         return False
 
-    with source.previewed(), contextlib.suppress(InvalidArgument):  # running the script reports it
-        return is_python_dump(sql for _, sql in _statements(source, source.lines()))
+    with source.previewed(max_pause_s), contextlib.suppress(InvalidArgument):  # running the script reports it
+        blocks = _blocks(source.lines(), block_bytes=0)  # so reading stops at the first statement of another form
+        return is_python_dump(sql for text, _ in blocks for _, sql in located(text, 0))
     return False
 
 
@@ -228,10 +232,10 @@ def _checked_as_sql(lines: Iterable[str]) -> Iterator[str]:
     return chain(head, lines)
 
 
-def _blocks(lines: Iterable[str]) -> Iterator[tuple[str, int]]:
-    """Splits a script of any size between statements. Yields about one chunk at a time, and the lines before it."""
+def _blocks(lines: Iterable[str], block_bytes: int = CHUNK_BYTES) -> Iterator[tuple[str, int]]:
+    """Splits a script of any size between statements. Yields each block, and the lines before it."""
     block: list[str] = []
-    size, limit, lines_before = 0, CHUNK_BYTES, 0
+    size, limit, lines_before = 0, block_bytes, 0
     for line in lines:
         block.append(line)
         size += len(line)
@@ -240,7 +244,7 @@ def _blocks(lines: Iterable[str]) -> Iterator[tuple[str, int]]:
                 limit = size + size // 8
                 continue
             yield text, lines_before
-            block, size, limit, lines_before = [], 0, CHUNK_BYTES, lines_before + len(block)
+            block, size, limit, lines_before = [], 0, block_bytes, lines_before + len(block)
     yield "".join(block), lines_before
 
 

@@ -24,6 +24,8 @@ from ._sql_source import Source
 _HISTORY_FILE: Final = "~/.raftify_sql_history"
 _HISTORY_LINES: Final = 1000
 _MAX_NESTED_FILES: Final = 16
+#: Input that starts like a dump, but pauses for longer, runs as a script. Its writer may be waiting for a result.
+_MAX_PAUSE_S: Final = 1.0
 _HELP: Final = """\
 .tables [PATTERN]  List the tables and views. In a pattern, % matches any text
 .schema [PATTERN]  Show the CREATE statements
@@ -84,11 +86,14 @@ class Shell:
 
     def _read(self, path: str) -> None:
         with _sql_dumps.opened(path) as source:
-            if path == "-" and source.is_pipe and source.starts_as_python_dump:
-                # A program that drives the shell waits for each result, so the rest cannot be examined first.
+            try:
+                is_loadable = _sql_dumps.is_loadable(source, _MAX_PAUSE_S)
+            except TimeoutError:
                 with _suggesting_import():
                     self._run_script(source)
-            elif not _sql_dumps.is_loadable(source):
+                return
+
+            if not is_loadable:
                 self._run_script(source)
             elif self._session.session.in_transaction:
                 raise CliError("a dump or database cannot be loaded in a transaction; run COMMIT or ROLLBACK first")

@@ -7,12 +7,13 @@ import gzip
 import io
 import os
 import re
+import select
 import shutil
 import stat
 import tempfile
 import zlib
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -82,10 +83,10 @@ class Source:
 
     def __init__(self, stream: IO[bytes], name: str) -> None:
         self.name = name
+        self._stream = stream
         self._files = ExitStack()
         #: The status of the regular file that holds exactly these bytes, and its real path if that is known.
         self._status, self.path = _regular_file(stream)
-        self.is_pipe = self._status is None
         head, blocks = _peek(stream)
         if head.startswith(_GZIP_HEADER):
             self._status = self.path = None
@@ -143,16 +144,29 @@ class Source:
             yield (line.replace(b"\r\n", b"\n") if is_converted else line).decode(errors="surrogateescape")
 
     @contextmanager
-    def previewed(self) -> Iterator[None]:
-        """Reads the input to its end. Whatever `lines` yields in this block, it yields again afterwards."""
+    def previewed(self, max_pause_s: float | None) -> Iterator[None]:
+        """Whatever `lines` yields in this block, it yields again afterwards.
+
+        Meanwhile, it raises `TimeoutError` if the input pauses for longer than `max_pause_s`.
+        """
         spool = self._files.enter_context(tempfile.SpooledTemporaryFile(_SPOOL_BYTES))  # noqa: SIM115
-        shutil.copyfileobj(self._rest, spool)
-        self._rest = spool
-        spool.seek(0)
+        blocks = _blocks_of(self._rest)
+
+        def copied() -> Iterator[bytes]:
+            # BEGIN has no result to wait for. The next block may also be in a buffer, where `select` does not see it.
+            if b"".join(self._head).strip() != FIRST_STATEMENT.encode():
+                _wait_for_input(self._stream, max_pause_s)
+            for block in blocks:
+                spool.write(block)
+                yield block
+                _wait_for_input(self._stream, max_pause_s)
+
+        self._rest = _stream_of(copied())
         try:
             yield
         finally:
             spool.seek(0)
+            self._rest = _stream_of(chain(_blocks_of(spool), blocks))
 
     def close(self) -> None:
         self._files.close()
@@ -166,10 +180,24 @@ def _stream_of(blocks: Iterator[bytes]) -> IO[bytes]:
     return io.BufferedReader(_Blocks(blocks), _BLOCK_BYTES)
 
 
+def _blocks_of(stream: IO[bytes]) -> Iterator[bytes]:
+    """Yields the bytes as they arrive."""
+    return iter(partial(getattr(stream, "read1", stream.read), _BLOCK_BYTES), b"")
+
+
+def _wait_for_input(stream: IO[bytes], timeout: float | None) -> None:
+    """Raises `TimeoutError` unless more input, or its end, arrives in time. Without a timeout, it leaves that to the read."""
+    if timeout is None:
+        return
+    with suppress(io.UnsupportedOperation):  # the stream is in memory
+        if not select.select([stream], [], [], timeout)[0]:
+            raise TimeoutError
+
+
 def _peek(stream: IO[bytes]) -> tuple[bytes, Iterator[bytes]]:
     """Returns the start of a stream, and all its bytes. A program that drives the shell may wait after each line."""
     head = stream.readline(_HEAD_BYTES)
-    return head, chain([head], iter(partial(getattr(stream, "read1", stream.read), _BLOCK_BYTES), b""))
+    return head, chain([head], _blocks_of(stream))
 
 
 def _regular_file(stream: IO[bytes]) -> tuple[os.stat_result | None, Path | None]:

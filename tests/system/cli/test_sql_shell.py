@@ -27,7 +27,7 @@ from raftify_ffi.cli import _app, _sql_dumps
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import ProcessCluster, free_addrs, one_node, serve
 from support.plugins.skips import need
-from support.running.processes import CLI
+from support.running.processes import CLI, Process
 from support.running.terminals import in_terminal
 from support.sql.dbapi_connections import drop_all
 
@@ -507,7 +507,7 @@ def python_dump(note: str = "a\nb") -> str:
 def test_a_python_dump_loads_from_stdin_and_from_a_file(sql: Sql, addr: str, tmp_path: Path, saved: bytes) -> None:
     (path := tmp_path / "dump.sql").write_bytes(saved)
     with path.open("rb") as file:
-        for arguments, stdin in [(["-"], saved), ([".read", str(path)], b""), ([], file)]:
+        for arguments, stdin in [(["-"], saved), ([], saved), ([".read", str(path)], b""), ([], file)]:
             drop_all(addr)
             code, output = sql(*arguments, stdin=stdin)
             assert code == 0, output
@@ -521,9 +521,25 @@ def test_a_large_python_dump_is_loaded_in_chunks(sql: Sql, addr: str) -> None:
         assert db.execute("SELECT length(note) FROM users").fetchall() == [(_sql_dumps.CHUNK_BYTES,)]
 
 
-def test_a_python_dump_that_is_piped_into_the_shell_fails_with_advice(sql: Sql) -> None:
-    code, output = sql(stdin=python_dump().encode())
-    assert code != 0 and "--import -" in output
+def test_a_python_dump_loads_through_a_pipe(sql: Sql) -> None:
+    reading, writing = os.pipe()
+    os.write(writing, python_dump().encode())
+    os.close(writing)
+    with open(reading, "rb") as pipe:
+        code, output = sql(stdin=pipe)
+    assert code == 0, output
+
+
+@pytest.mark.parametrize("separator", ["\n", " "])
+def test_a_program_that_starts_like_a_python_dump_gets_each_result(
+    sql: Sql, addr: str, tmp_path: Path, separator: str
+) -> None:
+    with Process([*CLI, "sql", addr], tmp_path) as shell:
+        shell.send_line(f'BEGIN TRANSACTION;{separator}CREATE TABLE a (x); INSERT INTO "a" VALUES(1);')
+        shell.wait_for_line("changed")
+        shell.send_line('CREATE TABLE orders (user REFERENCES users); INSERT INTO "orders" VALUES(1);')
+        shell.wait_for_line("--import -")
+        assert shell.wait() != 0
 
 
 @pytest.mark.parametrize(
