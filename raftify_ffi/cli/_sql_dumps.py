@@ -14,7 +14,7 @@ from typing import Any, Final
 from rich.console import Console
 from rich.progress import Progress
 
-from .._errors import InvalidArgument, RaftError, Refused
+from .._errors import InvalidArgument, ProposalTooLarge, RaftError, Refused
 from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.client.scripts import check_comments, located_statements, naming_lines
 from .._sql.dumps import Query, TableRows, bytes_of, dump_steps, is_invalid_text, literal, schema_of, with_valid_strings
@@ -22,7 +22,7 @@ from .._sql.format import Rows
 from .._sql.syntax import Kind, classify
 from .._sql.tokens import quoted, words_of
 from . import _render
-from ._exit import CliError, ExitCode, code_of, one_line
+from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
 from ._python_dump import is_python_dump
 from ._sql_database_file import open_database
 from ._sql_source import DUMP_HEADER, Source
@@ -135,8 +135,30 @@ def load(session: BlockingSession, source: Source) -> int:
     statements = list(_committed(_statements(source, chain(head, lines))))
     if source.starts_as_python_dump:
         statements.insert(0, (1, _NO_FOREIGN_KEYS))
-    with naming_lines(statements):
-        return sum(rows.rowcount for rows in _commit(session, [sql for _, sql in statements]))
+    try:
+        with naming_lines(statements):
+            return sum(rows.rowcount for rows in _commit(session, [sql for _, sql in statements]))
+    except ProposalTooLarge:
+        if not source.starts_as_python_dump:
+            raise
+    return _load_by_statement(session, statements)
+
+
+def _load_by_statement(session: BlockingSession, statements: Located) -> int:
+    """Runs a dump as the shell runs a script. That is slow, but its transaction need not fit in one command."""
+    query = _query_of(session)
+    [(foreign_keys,)] = query("PRAGMA foreign_keys")
+    changed = 0
+    try:
+        for line, sql in statements:
+            try:
+                changed += max(0, session.call(lambda it: it.execute(sql)).rowcount)  # noqa: B023
+            except RaftError as error:
+                raise CliError(f"{one_line(error)}{outcome_hint(error)} (line {line})", code_of(error)) from error
+    finally:
+        session.call(lambda it: it.rollback())
+        query(f"PRAGMA foreign_keys={foreign_keys}")
+    return changed
 
 
 def import_source(session: BlockingSession, source: Source) -> int:

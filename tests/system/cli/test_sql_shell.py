@@ -521,6 +521,16 @@ def test_a_large_python_dump_is_loaded_in_chunks(sql: Sql, addr: str) -> None:
         assert db.execute("SELECT length(note) FROM users").fetchall() == [(_sql_dumps.CHUNK_BYTES,)]
 
 
+@pytest.mark.deep
+def test_a_python_dump_that_exceeds_one_command_loads_beside_other_tables(sql: Sql, tmp_path: Path) -> None:
+    rows = f"""INSERT INTO "notes" VALUES('{"x" * (1 << 20)}');\n""" * 17
+    (path := tmp_path / "dump.sql").write_text(python_dump().replace("\n", f"\nCREATE TABLE notes (text);\n{rows}", 1))
+    script = f"CREATE TABLE other (x);\n.read {path}\nSELECT count(*) AS notes FROM notes;\nPRAGMA foreign_keys;\n"
+    code, output = sql(stdin=script.encode())
+    assert code == 0, output
+    assert '"notes": 17' in output and '"foreign_keys": 1' in output
+
+
 def test_a_python_dump_loads_through_a_pipe(sql: Sql) -> None:
     reading, writing = os.pipe()
     os.write(writing, python_dump().encode())
