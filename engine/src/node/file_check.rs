@@ -7,21 +7,14 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::inbox::Input;
+use super::inbox::{Input, LostFiles};
 use super::snapshot_io::SnapshotFiles;
 use crate::error::{Error, ErrorCode};
-use crate::log::{LogReader, LostFile, SnapshotMeta};
+use crate::log::{LogReader, SnapshotMeta};
 use crate::sys::open_files::is_missing;
 
 /// A larger snapshot is verified in the background, and only if it was modified after the first check.
 const MAX_INLINE_BYTES: u64 = 4 << 20;
-
-/// The result of a check.
-pub(crate) struct LostFiles {
-    pub log: Option<LostFile>,
-    /// The snapshot's index, and what is wrong with its file.
-    pub snapshot: Option<(u64, Error)>,
-}
 
 /// What changes whenever a file is replaced or written to.
 #[derive(PartialEq, Eq)]

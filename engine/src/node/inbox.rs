@@ -13,15 +13,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::file_check::LostFiles;
 use crate::budget::Charge;
 use crate::core::SnapshotFile;
 use crate::disk::DiskUsage;
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
+use crate::log::LostFile;
 use crate::machine::{MachineAnswer, Outcome};
 use crate::request::{Completion, Request, Ticket, Timeout, Token};
 use crate::tasks::TaskOutcome;
+
+/// The result of a check of the node's files.
+pub(crate) struct LostFiles {
+    pub log: Option<LostFile>,
+    /// The snapshot's index, and what is wrong with its file.
+    pub snapshot: Option<(u64, Error)>,
+}
 
 /// An input to the driver from its own process.
 pub(crate) enum Input {

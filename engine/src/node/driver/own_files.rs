@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::Driver;
 use crate::error::{Error, ErrorCode};
 use crate::log::files::without_remedy;
-use crate::node::file_check::LostFiles;
+use crate::node::inbox::LostFiles;
 use crate::node::threads::Work;
 use crate::tasks::TaskOutcome;
 
