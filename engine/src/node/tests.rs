@@ -292,11 +292,13 @@ fn s6_a_damaged_snapshot_stops_no_machine_that_has_its_state() {
     let mut file = std::fs::read(&damaged.path).unwrap();
     let state = file.windows(STATE.len()).position(|part| part == STATE).unwrap();
     file[state] ^= 1;
-    std::fs::write(&damaged.path, file).unwrap();
+    std::fs::write(&damaged.path, &file).unwrap();
 
     let mut again = Member::start_at(Some(damaged.index), Config::default(), 1, &addrs, dir.path());
     let begun = std::time::Instant::now();
-    while again.node.status().snapshot_index == damaged.index {
+    // The new snapshot has the same index if nothing was applied before it.
+    let is_still_damaged = || std::fs::read(&damaged.path).is_ok_and(|now| now == file);
+    while again.node.status().snapshot_index == damaged.index && is_still_damaged() {
         assert!(begun.elapsed() < ENOUGH, "no new snapshot was taken");
         again.propose(b"after");
     }

@@ -169,7 +169,7 @@ fn a_peer_is_connected_when_both_of_its_lanes_are() {
 }
 
 #[test]
-fn raft_hears_how_a_snapshot_fared_and_a_damaged_one_ends_the_node() {
+fn raft_hears_how_a_snapshot_fared_and_a_lost_one_does_not_end_the_node() {
     on_a_runtime(async {
         let dir = tempfile::tempdir().unwrap();
         let (mut driver, _receiver) = driver(leads(), &dir).await;
@@ -182,8 +182,7 @@ fn raft_hears_how_a_snapshot_fared_and_a_damaged_one_ends_the_node() {
         let meta = SnapshotMeta { has_file: true, ..SnapshotMeta::without_file(8, 2, ClusterState::default()) };
         let send = SnapshotSend { to: 2, meta: Arc::new(meta), message: Message::default(), purpose: None };
         driver.turn(|driver| driver.send_snapshot(send));
-        let (why, _) = driver.stop.unwrap();
-        assert_eq!(why.unwrap_err().code, ErrorCode::CorruptData, "its file is gone");
+        assert!(driver.stop.is_none(), "the state machine can write it again");
     });
 }
 
