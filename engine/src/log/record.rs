@@ -167,6 +167,8 @@ struct IdentityBody {
     releases: Option<ReleaseRecord>,
     #[prost(btree_map = "uint64, string", tag = "11")]
     left_behind: BTreeMap<u64, String>,
+    #[prost(btree_map = "uint64, string", tag = "12")]
+    peers: BTreeMap<u64, String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -346,6 +348,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
         starts: identity.past.starts.clone(),
         went_back: identity.past.went_back.clone(),
         left_behind: identity.past.left_behind.clone(),
+        peers: identity.past.peers.clone(),
         archive_position: identity.archive_position,
         backoff: Some(identity.backoff).filter(|levels| levels.revision > 0),
         releases: Some(identity.releases.clone()).filter(|record| !record.order.is_empty()),
@@ -362,7 +365,8 @@ pub(crate) fn decode_identity(value: &[u8]) -> Result<Identity, Fault> {
     if incarnation.is_none() && !body.incarnation.is_empty() {
         return damaged("the identity's incarnation is not 16 bytes");
     }
-    let past = Past { starts: body.starts, went_back: body.went_back, left_behind: body.left_behind };
+    let past =
+        Past { starts: body.starts, went_back: body.went_back, left_behind: body.left_behind, peers: body.peers };
     let backoff = body.backoff.unwrap_or_default();
     let releases = body.releases.unwrap_or_default();
     let IdentityBody { node_id, digest, cluster_id, archive_position, .. } = body;
@@ -585,6 +589,7 @@ mod tests {
                 starts: vec![3, u64::MAX],
                 went_back: "told by node 2".into(),
                 left_behind: BTreeMap::from([(2, "old:2".into())]),
+                peers: BTreeMap::from([(2, "new:2".into())]),
             },
             archive_position: 12,
             backoff: BackoffLevels { revision: 5, speed: 2, priority: 1, last_cause: 2, last_delay_ms: 80 },

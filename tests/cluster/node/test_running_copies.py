@@ -203,8 +203,19 @@ async def test_a_member_keeps_working_through_quick_restarts_moves_and_renames(t
         await site.check_original()
 
 
+async def test_members_move_one_by_one_without_updating_their_peers(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        initial = dict(site.addrs)
+        for member in (1, 2, 3, 1):
+            (addr,) = free_addrs(1)
+            await site.live[member].close()
+            site.live[member] = await site.start("live", member, addr, {**initial, member: addr})
+            await site.wait_until_recorded(member, addr)
+            await site.check_original()
+
+
 @pytest.mark.deep
-async def test_a_moved_member_whose_peers_are_all_stale_works_once_its_address_is_updated(tmp_path: Path) -> None:
+async def test_a_moved_member_whose_peers_are_all_wrong_works_once_its_address_is_updated(tmp_path: Path) -> None:
     async with running_site(tmp_path) as site:
         await site.live[3].close()
         stale = new_addrs(1, 2, 3)

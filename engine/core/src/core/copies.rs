@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Core;
 use crate::peers::copies::{is_a_copy, Probe, Screening};
-use crate::peers::left_behind::{after_handshake, recorded_addresses, Departure};
+use crate::peers::left_behind::{after_handshake, earlier_peers, recorded_addresses, Departure};
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::status::Event;
 use crate::types::wire::{Hello, Verdict, Welcome};
@@ -12,14 +12,28 @@ use crate::types::wire::{Hello, Verdict, Welcome};
 impl Core {
     /// Decides at startup which recorded addresses this node uses.
     pub(super) fn plan_departure(&mut self) {
+        let earlier = earlier_peers(self.local.id, &self.local.given, &self.local.cluster, &self.local.identity);
+        self.store_peers();
         let local = &self.local;
         if local.identity.incarnation.is_none() {
             return;
         }
         let stored = &local.identity.past.left_behind;
-        let departure = Departure::plan(local.id, &local.addr, &local.given, &local.cluster, stored);
+        let departure = Departure::plan(local.id, &local.addr, &local.given, &earlier, &local.cluster, stored);
         self.peers.depart(&departure, self.consensus.last_index());
         self.set_left_behind(departure.left_behind);
+    }
+
+    /// Stores this start's `peers`, in the same write as any addresses that it leaves behind.
+    fn store_peers(&mut self) {
+        if self.local.given.is_empty() || self.local.identity.past.peers == self.local.given {
+            return;
+        }
+        self.local.identity.past.peers.clone_from(&self.local.given);
+        // A node that is not in a cluster yet writes its identity when it joins one.
+        if self.local.identity.incarnation.is_some() {
+            self.writes.extra().identity = Some(self.local.identity.clone());
+        }
     }
 
     /// Leaves behind the addresses of an entry that was in the log already when this node departed.

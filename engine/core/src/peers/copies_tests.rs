@@ -8,7 +8,7 @@ use crate::test_cores::{founders, log, options};
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::log_state::{Identity, LogState};
 use crate::types::wire::{Hello, Verdict};
-use crate::{Core, CoreOptions, Rng};
+use crate::{founding_digest, Core, CoreOptions, Rng};
 
 /// Parses a list such as "1=h:1 2=h:2".
 fn addresses(list: &str) -> BTreeMap<NodeId, String> {
@@ -53,7 +53,7 @@ fn mark(core: &mut Core) -> Option<String> {
 }
 
 #[test]
-fn s60_a_start_leaves_the_recorded_addresses_only_if_its_peers_have_moved_too() {
+fn s50_a_start_leaves_the_recorded_addresses_only_if_its_peers_have_moved_too() {
     const OLD: &str = "1=h:1 2=h:2 3=h:3";
     // Columns: story; own address; peers; the log; stored before; stored afterwards; the address to probe.
     for (story, addr, given, recorded, stored, left_behind, probe) in [
@@ -76,13 +76,37 @@ fn s60_a_start_leaves_the_recorded_addresses_only_if_its_peers_have_moved_too() 
         ("all move back", "h:1", OLD, "1=n:1 2=n:2 3=n:3", OLD, "1=n:1 2=n:2 3=n:3", None),
     ] {
         let cluster = ClusterState::founding(&addresses(recorded));
-        let plan = Departure::plan(1, addr, &addresses(given), &cluster, &addresses(stored));
+        let plan = Departure::plan(1, addr, &addresses(given), &BTreeMap::new(), &cluster, &addresses(stored));
         assert_eq!((plan.left_behind, plan.probe.as_deref()), (addresses(left_behind), probe), "{story}");
     }
 }
 
 #[test]
-fn s60_a_copy_is_refused_and_marked_whatever_address_it_announces() {
+fn s50_peers_that_an_earlier_start_had_are_stale_and_not_new() {
+    const STALE: &str = "1=n:1 2=x:2 3=x:3";
+    let digest_of = |peers| founding_digest("ours", &ClusterState::founding(&addresses(peers)));
+    // Columns: story; the stored peers; the initial members; the addresses left behind; whether it leaves.
+    for (story, earlier, initial, stored, leaves) in [
+        ("the same peers", "1=h:1 2=x:2 3=x:3", "", "", false),
+        ("one address is new", "1=h:1 2=x:2 3=y:3", "", "", true),
+        ("a copy restarts", STALE, "", "1=h:1 2=h:2 3=h:3", true),
+        ("the initial members, after an upgrade", "", "1=h:1 2=x:2 3=x:3", "", false),
+        ("a copy, after an upgrade", "", "1=h:1 2=h:2 3=h:3", "", true),
+    ] {
+        let mut state = directory(1);
+        state.identity.cluster_id = "ours".into();
+        state.identity.digest = digest_of(initial);
+        state.identity.past.peers = addresses(earlier);
+        state.identity.past.left_behind = addresses(stored);
+        let node = started(state, "n:1", STALE, 11);
+        assert_eq!(node.own_probe().is_none(), leaves, "{story}");
+        assert_eq!(!node.local.identity.past.left_behind.is_empty(), leaves, "{story}");
+        assert_eq!(node.local.identity.past.peers, addresses(STALE), "{story}");
+    }
+}
+
+#[test]
+fn s50_a_copy_is_refused_and_marked_whatever_address_it_announces() {
     for addr in ["h:2", "n:2"] {
         let mut member = started(directory(1), "h:1", "", 10);
         let original = started(directory(2), "h:2", "", 20);
@@ -104,7 +128,7 @@ fn s60_a_copy_is_refused_and_marked_whatever_address_it_announces() {
 }
 
 #[test]
-fn s60_a_copy_that_was_dialled_is_not_used() {
+fn s50_a_copy_that_was_dialled_is_not_used() {
     let mut member = started(directory(1), "h:1", "2=n:2", 10);
     let original = started(directory(2), "h:2", "", 20);
     let welcome = started(directory(2), "n:2", "1=n:1", 21).receive_hello(&member.hello(2));
@@ -115,7 +139,7 @@ fn s60_a_copy_that_was_dialled_is_not_used() {
 }
 
 #[test]
-fn s60_a_member_is_admitted_unless_another_start_of_its_directory_answers() {
+fn s50_a_member_is_admitted_unless_another_start_of_its_directory_answers() {
     let moved = started(directory(2), "n:2", "", 21);
     let other_member = started(directory(3), "h:2", "", 30);
     let mut wiped = directory(2);
@@ -129,7 +153,7 @@ fn s60_a_member_is_admitted_unless_another_start_of_its_directory_answers() {
 }
 
 #[test]
-fn s60_an_original_does_not_stop_when_a_copied_cluster_takes_it_for_the_copy() {
+fn s50_an_original_does_not_stop_when_a_copied_cluster_takes_it_for_the_copy() {
     let mut original = started(directory(2), "h:2", "", 20);
     let mut copy_of_1 = started(directory(1), "n:1", "2=n:2", 11);
     let copy_of_2 = started(directory(2), "n:2", "1=n:1", 21);
@@ -141,7 +165,7 @@ fn s60_an_original_does_not_stop_when_a_copied_cluster_takes_it_for_the_copy() {
 }
 
 #[test]
-fn s60_a_moved_node_uses_no_address_until_it_has_probed_its_own() {
+fn s50_a_moved_node_uses_no_address_until_it_has_probed_its_own() {
     let original = started(directory(2), "h:2", "", 20);
     for is_copy in [false, true] {
         let mut node = started(directory(2), "n:2", "1=h:1", 21);
@@ -158,7 +182,7 @@ fn s60_a_moved_node_uses_no_address_until_it_has_probed_its_own() {
 }
 
 #[test]
-fn s60_a_member_that_was_left_behind_is_dialled_once_it_has_dialled() {
+fn s50_a_member_that_was_left_behind_is_dialled_once_it_has_dialled() {
     let mut node = started(directory(1), "n:1", "2=n:2", 11);
     let actions = node.poll();
     assert_eq!(actions.peers, Some(addresses("2=n:2")));
@@ -173,7 +197,7 @@ fn s60_a_member_that_was_left_behind_is_dialled_once_it_has_dialled() {
 }
 
 #[test]
-fn s60_a_moved_node_learns_the_addresses_that_a_peer_uses() {
+fn s50_a_moved_node_learns_the_addresses_that_a_peer_uses() {
     let mut node = started(directory(1), "n:1", "2=renamed:2", 11);
     let welcome = started(directory(2), "h:2", "", 20).receive_hello(&node.hello(2));
     assert!(node.receive_welcome(2, &welcome));
@@ -181,7 +205,7 @@ fn s60_a_moved_node_learns_the_addresses_that_a_peer_uses() {
 }
 
 #[test]
-fn s60_addresses_that_a_copy_only_finds_in_later_entries_are_left_behind_too() {
+fn s50_addresses_that_a_copy_only_finds_in_later_entries_are_left_behind_too() {
     let fourth = || Member { id: 4, addr: "h:4".into(), ..Member::default() };
     let mut first = started(directory(1), "n:1", "2=n:2", 11);
     // The entry was in the first node's log, but not in its stored membership.
@@ -199,7 +223,7 @@ fn s60_addresses_that_a_copy_only_finds_in_later_entries_are_left_behind_too() {
 /// Processes of one directory start and end at random, at its recorded address or elsewhere. Their handshakes and the
 /// answers to probes are delayed.
 #[test]
-fn s60_a_running_process_is_refused_exactly_if_another_answers_its_probe() {
+fn s50_a_running_process_is_refused_exactly_if_another_answers_its_probe() {
     let seeds = std::env::var("TEST_SEEDS").map_or(200, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         let mut rng = Rng::new(seed);

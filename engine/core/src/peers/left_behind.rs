@@ -7,7 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use super::bootstrap::founding_digest;
 use crate::types::cluster::{ClusterState, NodeId};
+use crate::types::log_state::Identity;
 use crate::types::wire::Hello;
 
 /// Limits on what a node adopts from its peers, and so on what they can make it store.
@@ -28,8 +30,16 @@ pub(crate) struct Departure {
 }
 
 impl Departure {
-    /// Decides for node `id`, started at `addr` with the peers `given`. `stored` is what earlier starts have left behind.
-    pub fn plan(id: NodeId, addr: &str, given: &Addresses, cluster: &ClusterState, stored: &Addresses) -> Self {
+    /// Decides for node `id`, started at `addr` with the peers `given`. `earlier` are the peers of a previous start,
+    /// and `stored` is what earlier starts have left behind.
+    pub fn plan(
+        id: NodeId,
+        addr: &str,
+        given: &Addresses,
+        earlier: &Addresses,
+        cluster: &ClusterState,
+        stored: &Addresses,
+    ) -> Self {
         let recorded = recorded_addresses(cluster);
         let Some(recorded_own) = recorded.get(&id) else {
             return Departure { left_behind: stored.clone(), ..Departure::default() };
@@ -38,8 +48,12 @@ impl Departure {
         let names_any_of = |addresses: &Addresses| {
             given.iter().any(|(peer, peer_addr)| *peer != id && addresses.get(peer) == Some(peer_addr))
         };
-        let names_a_member = given.keys().any(|peer| *peer != id && recorded.contains_key(peer));
-        if has_moved && names_a_member && !names_any_of(&recorded) {
+        // An address that the node was given before is stale, not new, unless the node is still leaving because of it.
+        let is_leaving = stored.get(&id) == Some(recorded_own);
+        let names_a_new_address = given.iter().any(|(peer, peer_addr)| {
+            *peer != id && recorded.contains_key(peer) && (is_leaving || earlier.get(peer) != Some(peer_addr))
+        });
+        if has_moved && names_a_new_address && !names_any_of(&recorded) {
             return Departure { left_behind: recorded, is_new: true, probe: None };
         }
 
@@ -53,12 +67,27 @@ impl Departure {
             // The operator wants it to contact the members that it has left.
             left_behind.retain(|member, _| *member == id);
             probe = probe.or(former_own);
-        } else if former_own == Some(recorded_own) && stored.len() > 1 {
+        } else if is_leaving && stored.len() > 1 {
             // This is a restart before the log has the node's new address.
             probe = None;
         }
         Departure { left_behind, is_new: false, probe: probe.cloned() }
     }
+}
+
+/// Returns the `peers` of a previous start of node `id`, or none if they are unknown.
+///
+/// A directory of release 0.7.0 has not stored them. But its digest shows whether `given` lists the initial members.
+pub(crate) fn earlier_peers(id: NodeId, given: &Addresses, cluster: &ClusterState, identity: &Identity) -> Addresses {
+    if !identity.past.peers.is_empty() {
+        return identity.past.peers.clone();
+    }
+    let mut initial = given.clone();
+    initial.extend(cluster.member(id).map(|member| (id, member.addr.clone())));
+    if founding_digest(&identity.cluster_id, &ClusterState::founding(&initial)) == identity.digest {
+        return initial;
+    }
+    Addresses::new()
 }
 
 /// Returns what a node leaves behind after a peer's handshake.

@@ -32,6 +32,8 @@ pub struct Past {
     pub went_back: String,
     /// The members' addresses from before they moved together, including this node's own (S50, running copies).
     pub left_behind: BTreeMap<NodeId, String>,
+    /// The `peers` of the latest start that had any. They tell stale addresses from new ones (S50, running copies).
+    pub peers: BTreeMap<NodeId, String>,
 }
 
 impl Past {
