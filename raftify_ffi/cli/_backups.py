@@ -384,13 +384,15 @@ def newest_of(found: Mapping[str, Mapping[str, Any]]) -> str:
     if len({one["incarnation"] for one in readable.values()}) > 1:
         raise InvalidUsage("the directories belong to different clusters; pass the directories of one cluster only")
 
-    def rank(name: str) -> tuple[bool, int, int]:
-        one = readable[name]
-        # A directory with other damage may still be of use, but only if there is no other.
-        is_verified = one["whole"] or "recoverable" in one
-        return is_verified, one["term"], one["index"]
+    def position(name: str) -> tuple[int, int]:
+        return readable[name]["term"], readable[name]["index"]
 
-    return max(readable, key=rank)
+    incomplete = [name for name in readable if "recoverable" in readable[name]]
+    others = [name for name in readable if name not in incomplete]
+    # A directory with other damage may still be of use, but only if there is no intact one.
+    preferred = [name for name in others if readable[name]["whole"]] or others
+    # The first of equal logs is chosen, so an incomplete directory has to be newer.
+    return max([*preferred, *incomplete], key=position)
 
 
 def command_at(index: int, newest: str, found: Mapping[str, Mapping[str, Any]]) -> str:

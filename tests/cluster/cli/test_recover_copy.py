@@ -73,3 +73,34 @@ async def test_an_incomplete_copy_is_preferred_to_an_older_directory_and_can_ski
     done = await cli(tmp_path, "recover", "older", "copy", "--peers", f"1={addr}", "--skip", str(skipped), "--yes")
     assert done.returncode == 0, done.stderr
     assert await recovered_data(tmp_path, addr) == {"a": "1", "b": "1"}
+
+
+async def test_an_intact_directory_is_preferred_to_an_incomplete_copy_of_the_same_log(tmp_path: Path) -> None:
+    addr = free_addrs(1)[0]
+    async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path / "live")) as raft:
+        await raft.propose(b"a=1")
+        copy(tmp_path, "", into="intact")
+        copy(tmp_path, "")
+        await raft.propose(b"b=1")
+    copy(tmp_path, "log/durable")
+
+    done = await cli(tmp_path, "recover", "copy", "intact", "--peers", f"1={addr}", "--yes", "-o", "json")
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout)["from"] == "intact"
+    assert "are lost" not in done.stderr
+
+
+async def test_a_newer_log_with_a_fallback_snapshot_is_preferred_to_an_incomplete_copy(tmp_path: Path) -> None:
+    addr = free_addrs(1)[0]
+    async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path / "live", trailing_entries=100)) as raft:
+        await raft.propose(b"a=1")
+        await raft.snapshot()
+        copy(tmp_path, "")
+        await raft.propose(b"b=1")
+        newest = Path((await raft.snapshot()).path)
+    copy(tmp_path, "log/durable")
+    newest.unlink()
+
+    done = await cli(tmp_path, "recover", "copy", "live", "--peers", f"1={addr}", "--yes")
+    assert done.returncode == 0, done.stderr
+    assert await recovered_data(tmp_path, addr) == {"a": "1", "b": "1"}
