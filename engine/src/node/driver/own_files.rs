@@ -30,9 +30,9 @@ pub(super) struct OwnFiles {
 
 fn lost_log_text(reason: &str) -> String {
     format!(
-        "{reason}, so this node cannot start again. If the file was moved, move it back. Otherwise keep the node \
-         running, and take a backup with `raftify_cli snapshot save`. Then replace the node, or restore that backup if \
-         it is the only one"
+        "{reason}, so this node cannot start again. If the file was moved, move it back. Otherwise take a \
+         backup with `raftify_cli snapshot save` now, because the next write may stop the node. Then replace the node, \
+         or restore that backup if it is the only one"
     )
 }
 
