@@ -28,7 +28,7 @@ import asyncio
 import inspect
 import operator
 import time
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable
 from types import CoroutineType
 from typing import Any, Final, NoReturn
@@ -63,7 +63,7 @@ from .replies import OUTCOME, Replies, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
 from .snapshotter import Snapshotter
 
-#: How many exceptions are kept for local proposers to look up.
+#: How many exceptions are kept for local proposers to look up, unless more proposers are known to wait.
 _MAX_KEPT_EXCEPTIONS: Final = 1024
 #: How long one is kept if its command has no known local proposer.
 _UNCLAIMED_EXCEPTION_S: Final = 1.0
@@ -130,7 +130,9 @@ class Applier:
         self._replies = Replies(node, log)
         self._error_log = ErrorLog(log)
         #: Exceptions raised by `apply`, by index, for local proposers.
-        self.raised: OrderedDict[int, BaseException] = OrderedDict()
+        self.raised: dict[int, BaseException] = {}
+        #: The index of each exception that was kept, and its proposer's token.
+        self._kept: deque[tuple[int, int]] = deque()
         #: The applied index. It is reported to the library at the end of each batch.
         self.applied_index = 0
         self._size_failed = False
@@ -440,12 +442,22 @@ class Applier:
             if self._refuse(token, index, refusal):
                 return text
         if wanted and (token or len(self._waiters)):
-            self.raised[index] = error
-            if not token:  # it is probably a client's, and its traceback holds the arguments
-                asyncio.get_running_loop().call_later(_UNCLAIMED_EXCEPTION_S, self.raised.pop, index, None)
-            if len(self.raised) > _MAX_KEPT_EXCEPTIONS:
-                self.raised.popitem(last=False)
+            self._keep_exception(index, token, error)
         return text
+
+    def _keep_exception(self, index: int, token: int, error: Exception) -> None:
+        """Keeps the cause of a rejection that the library delivers."""
+        self.raised[index] = error
+        self._kept.append((index, token))
+        if not token:  # it is probably a client's, and its traceback holds the arguments
+            asyncio.get_running_loop().call_later(_UNCLAIMED_EXCEPTION_S, self.raised.pop, index, None)
+
+        while len(self._kept) > _MAX_KEPT_EXCEPTIONS:
+            oldest_index, oldest_token = self._kept[0]
+            if oldest_token in self._waiters.pending or self._waiters.batch_of(oldest_token) is not None:
+                break  # its rejection is doubtful
+            self._kept.popleft()
+            self.raised.pop(oldest_index, None)
 
     def _refuse(self, token: int, index: int, refusal: ApplyError) -> bool:
         """Delivers the exception if its proposer is waiting on this loop, and returns whether it was.

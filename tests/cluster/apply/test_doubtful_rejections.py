@@ -191,6 +191,23 @@ async def test_only_a_doubtful_rejection_waits_for_a_busy_voter(tmp_path):
             await doubtful
 
 
+async def test_every_waiting_caller_gets_the_cause_of_its_rejection(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftify_ffi._apply.applier._MAX_KEPT_EXCEPTIONS", 4)
+    async with cluster_of(tmp_path, Orders(), Orders(), Orders()) as cluster:
+        leader, follower, busy = await cluster.leader_and_followers()
+        for raft in (leader, follower, busy):
+            raft.store.is_closed = True
+        busy.store.may_apply.clear()
+
+        outcomes = asyncio.gather(*(leader.propose(b"order") for _ in range(20)), return_exceptions=True)
+        await asyncio.sleep(0)  # they must come first in the log
+        with pytest.raises(ApplyError, match="not an order"):
+            await leader.propose(b"invalid")
+
+        busy.store.may_apply.set()
+        assert {type(outcome.__cause__) for outcome in await outcomes} == {sqlite3.ProgrammingError}
+
+
 async def test_a_node_with_the_fix_stops_no_other(tmp_path):
     async with cluster_of(tmp_path, Orders(), Orders(), FixedOrders()) as cluster:
         await cluster.leader_and_followers()
