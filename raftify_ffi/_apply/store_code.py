@@ -1,7 +1,8 @@
 """Identifies the code of an application's own store, so that nodes can tell a fix from a closed connection (S17).
 
-The id covers the loaded bytecode of the store's class and of its attributes' classes, and of the application's functions
-and classes that these name. It leaves out data, which may differ from node to node, and installed packages.
+The id covers the loaded bytecode of the store's class, and of the application's functions and classes that it reaches
+through names, attributes and small collections. It leaves out data, which may differ from node to node, and installed
+packages.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import hashlib
 import sys
 from collections.abc import Container, Iterator
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, lru_cache, partial, partialmethod
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
@@ -20,43 +21,86 @@ from .._util.module_origins import is_application
 #: The wrappers of functions, with the attribute that holds the function.
 _WRAPPERS: Final[dict[type, str]] = {
     MethodType: "__func__",
+    cached_property: "func",
     classmethod: "__func__",
     staticmethod: "__func__",
     partial: "func",
+    partialmethod: "func",
     property: "fget",
+    type(lru_cache(id)): "__wrapped__",
 }
+#: How many levels of attributes are searched for code, below an object that the store has or names.
+_MAX_DEPTH: Final = 2
+#: A larger collection holds data rather than handlers, and would slow the start.
+_MAX_ITEMS: Final = 256
 
 
 def store_code_id(store: object) -> int:
     """Returns a number that is the same in every process that runs this code on the same version of Python."""
     packages = packages_of(type(store))
-    pending: list[Any] = [type(store)]
-    with suppress(AttributeError):  # it has only slots
-        for value in list(object.__getattribute__(store, "__dict__").values()):
-            pending += (value, type(value))
+    pending: list[tuple[Any, int]] = [(type(store), 0)]
+    with suppress(Exception):  # it has only slots, or is a proxy
+        pending += [(value, 0) for value in _attributes_of(store)]
 
-    seen: dict[int, object] = {}
+    seen: dict[tuple[int, int], object] = {}
     texts = set()
     while pending:
-        value = pending.pop()
-        if id(value) in seen:
+        value, depth = pending.pop()
+        if (id(value), depth) in seen:
             continue
-        seen[id(value)] = value
+        seen[id(value), depth] = value
 
-        # `isinstance` would run the code of a lazy proxy.
-        kind = type(value)
-        if kind in _WRAPPERS:
-            pending.append(getattr(value, _WRAPPERS[kind]))
-        elif issubclass(kind, type) and _is_application_class(value, packages):
-            pending += (*value.__bases__, *vars(value).values())
-        elif kind is FunctionType:
-            pending.append(vars(value).get("__wrapped__"))
-            if _is_application_module(value.__globals__, packages):
-                texts.add(_text_of(value.__code__))
-                pending += _named_by(value, packages)
+        with suppress(Exception):  # an unusual object must not keep the node from starting
+            pending += [(part, 0) for part in _code_behind(value, packages)]
+            pending += _contents_of(value, depth, packages)
+            if type(value) is FunctionType and _is_application_module(value.__globals__, packages):
+                texts.add(_text_of((value.__code__, _default_flags(value))))
 
     digest = hashlib.sha256("\n".join(sorted(texts)).encode("utf-8", "replace")).digest()
     return int.from_bytes(digest[:8], "big")
+
+
+def _code_behind(value: Any, packages: Container[str]) -> Iterator[object]:
+    """Yields what a wrapper, a class or a function refers to, and the class of any other object."""
+    kind = type(value)  # `isinstance` would run the code of a lazy proxy
+    if kind in _WRAPPERS:
+        yield getattr(value, _WRAPPERS[kind])
+    elif issubclass(kind, type):
+        if _is_application_class(value, packages):
+            yield from (*value.__bases__, *vars(value).values())
+    elif kind is FunctionType:
+        yield vars(value).get("__wrapped__")
+        if _is_application_module(value.__globals__, packages):
+            yield from _defaults_of(value)
+            yield from _named_by(value, packages)
+    else:
+        yield kind
+
+
+def _contents_of(value: Any, depth: int, packages: Container[str]) -> list[tuple[object, int]]:
+    """Returns the items of a table of handlers, or the attributes of an application's object, with their depths."""
+    kind = type(value)
+    if depth >= _MAX_DEPTH or issubclass(kind, type):
+        return []
+    if kind in (dict, list, tuple) and len(value) <= _MAX_ITEMS:
+        return [(item, _MAX_DEPTH) for item in (value.values() if kind is dict else value)]
+    if _is_application_class(kind, packages):
+        return [(attribute, depth + 1) for attribute in _attributes_of(value)]
+    return []
+
+
+def _attributes_of(value: object) -> list[object]:
+    attributes = object.__getattribute__(value, "__dict__")
+    return list(attributes.values()) if len(attributes) <= _MAX_ITEMS else []
+
+
+def _defaults_of(function: FunctionType) -> tuple[object, ...]:
+    return (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
+
+
+def _default_flags(function: FunctionType) -> tuple[object, ...]:
+    """Other defaults may be settings of this node, such as a path."""
+    return tuple(default for default in _defaults_of(function) if type(default) is bool)
 
 
 def _is_application_class(cls: type, packages: Container[str]) -> bool:

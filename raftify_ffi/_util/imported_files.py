@@ -67,7 +67,7 @@ def _imported_checksum(module: ModuleType) -> str | None:
 
 
 def packages_of(cls: type[Any]) -> set[str]:
-    return {base.__module__.partition(".")[0] for base in cls.__mro__}
+    return {str(base.__module__).partition(".")[0] for base in cls.__mro__}
 
 
 def globals_of(module: object) -> dict[str, Any]:

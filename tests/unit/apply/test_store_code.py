@@ -1,6 +1,7 @@
 """A store's id changes with the code that it may run, and not with its data or its location."""
 
 import sys
+from pathlib import Path
 from types import ModuleType
 
 import pytest
@@ -8,8 +9,14 @@ import pytest
 from raftify_ffi._apply.store_code import store_code_id
 
 HELPERS = """
+import functools
+
 def save(row):
     return "saved"
+
+@functools.lru_cache
+def lookup(key):
+    return "cached"
 
 def unused():
     return "unused"
@@ -23,7 +30,25 @@ NODE_ID = 1
 def logged(function):
     return lambda *arguments: function(*arguments)
 
+def export(close=True):
+    return "exported"
+
+HANDLERS = {"export": export}
+
+class Archive:
+    def add(self):
+        return "archived"
+
+archive = Archive()
+
+class Driver:
+    def open(self):
+        return "opened"
+
 class Pool:
+    def __init__(self, driver):
+        self.driver = driver
+
     def connect(self):
         return "connected"
 
@@ -39,9 +64,10 @@ class Store(Base):
 
     @logged
     def apply(self, data):
+        archive.add(HANDLERS[shop_helpers.lookup(data)]())
         return [shop_helpers.save(row) for row in "applied"]
 
-store = Store(Pool())
+store = Store(Pool(Driver()))
 """
 
 
@@ -54,9 +80,15 @@ def id_after(monkeypatch, old="", new="", directory="/srv"):
     return store_code_id(module.store)
 
 
-@pytest.mark.parametrize("edited", ['"applied"', '"saved"', '"connected"', '"checked"'])
+@pytest.mark.parametrize(
+    "edited", ["applied", "saved", "connected", "checked", "cached", "exported", "archived", "opened"]
+)
 def test_an_edit_of_code_that_the_store_uses_changes_the_id(monkeypatch, edited):
-    assert id_after(monkeypatch, edited, '"fixed"') != id_after(monkeypatch)
+    assert id_after(monkeypatch, f'"{edited}"', '"fixed"') != id_after(monkeypatch)
+
+
+def test_a_changed_default_of_a_flag_changes_the_id(monkeypatch):
+    assert id_after(monkeypatch, "close=True", "close=False") != id_after(monkeypatch)
 
 
 @pytest.mark.parametrize(
@@ -76,3 +108,31 @@ def test_a_lazy_proxy_is_not_evaluated():
             self.settings = Proxy()
 
     assert store_code_id(Store()) == store_code_id(Store())
+
+
+def test_objects_that_cannot_be_inspected_are_skipped(monkeypatch):
+    class Comparable(type):
+        def __eq__(cls, other):
+            return cls is other
+
+    class Model(metaclass=Comparable):
+        pass
+
+    class Proxy:
+        __module__ = property(lambda self: "shop_store")
+
+        @property
+        def __dict__(self):
+            raise RuntimeError("no request is active")
+
+    plugin = ModuleType("shop_plugin")
+    plugin.__file__ = Path("/srv/shop_plugin.py")
+    exec("def hook(): pass", vars(plugin))
+
+    class Store:
+        def __init__(self, *parts):
+            self.parts = parts
+            self.first = parts[0]
+
+    for part in (Model(), plugin.hook, Proxy()):
+        assert store_code_id(Store(part)) != store_code_id(Proxy())
