@@ -1,15 +1,15 @@
 """Identifies the code of an application's own store, so that nodes can tell a fix from a closed connection (S17).
 
 The id covers the loaded bytecode of the store's class, and of the application's functions and classes that it reaches
-through names, attributes and small collections. It leaves out data, which may differ from node to node, and installed
-packages.
+through names, attributes and small collections. It leaves out installed packages, and all data but constant flags,
+because data may differ from node to node.
 """
 
 from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial, partialmethod
 from types import CodeType, FunctionType, MethodType, ModuleType
@@ -43,7 +43,7 @@ def store_code_id(store: object) -> int:
         pending += [(value, 0) for value in _attributes_of(store)]
 
     seen: dict[tuple[int, int], object] = {}
-    texts = set()
+    texts: set[str] = set()
     while pending:
         value, depth = pending.pop()
         if (id(value), depth) in seen:
@@ -53,11 +53,19 @@ def store_code_id(store: object) -> int:
         with suppress(Exception):  # an unusual object must not keep the node from starting
             pending += [(part, 0) for part in _code_behind(value, packages)]
             pending += _contents_of(value, depth, packages)
-            if type(value) is FunctionType and _is_application_module(value.__globals__, packages):
-                texts.add(_text_of((value.__code__, _default_flags(value))))
+            texts.update(_texts_of(value, packages))
 
     digest = hashlib.sha256("\n".join(sorted(texts)).encode("utf-8", "replace")).digest()
     return int.from_bytes(digest[:8], "big")
+
+
+def _texts_of(value: Any, packages: Container[str]) -> Iterator[str]:
+    """Yields what an application's function or class adds to the id."""
+    if type(value) is FunctionType and _is_application_module(value.__globals__, packages):
+        yield _text_of((value.__code__, _default_flags(value)))
+        yield from _constant_flags(_globals_named_by(value, packages))
+    elif issubclass(type(value), type) and _is_application_class(value, packages):
+        yield from _constant_flags(vars(value).items())
 
 
 def _code_behind(value: Any, packages: Container[str]) -> Iterator[object]:
@@ -72,7 +80,8 @@ def _code_behind(value: Any, packages: Container[str]) -> Iterator[object]:
         yield vars(value).get("__wrapped__")
         if _is_application_module(value.__globals__, packages):
             yield from _defaults_of(value)
-            yield from _named_by(value, packages)
+            yield from _closure_of(value)
+            yield from (named for _, named in _globals_named_by(value, packages))
     else:
         yield kind
 
@@ -103,6 +112,11 @@ def _default_flags(function: FunctionType) -> tuple[object, ...]:
     return tuple(default for default in _defaults_of(function) if type(default) is bool)
 
 
+def _constant_flags(variables: Iterable[tuple[str, object]]) -> list[str]:
+    """Other constants may differ from node to node, and a variable in lower case may be state."""
+    return [f"{name}={value}" for name, value in variables if type(value) is bool and name.isupper()]
+
+
 def _is_application_class(cls: type, packages: Container[str]) -> bool:
     module = sys.modules.get(cls.__module__)
     return module is None or _is_application_module(globals_of(module), packages)
@@ -112,19 +126,21 @@ def _is_application_module(names: dict[str, Any], packages: Container[str]) -> b
     return is_application(str(names.get("__name__")), names.get("__file__"), packages)
 
 
-def _named_by(function: FunctionType, packages: Container[str]) -> Iterator[object]:
-    """Yields the values of a function's closure and global names, including those like `module.name`."""
+def _closure_of(function: FunctionType) -> Iterator[object]:
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # the variable has no value yet
             yield cell.cell_contents
 
+
+def _globals_named_by(function: FunctionType, packages: Container[str]) -> Iterator[tuple[str, object]]:
+    """Yields the global names that a function uses, including those like `module.name`, with their values."""
     names = set(_names_in(function.__code__))
     scopes = [function.__globals__]
     for scope in scopes:
         for name in names:
             value = scope.get(name)
             if not issubclass(type(value), ModuleType):
-                yield value
+                yield name, value
                 continue
 
             inner = globals_of(value)

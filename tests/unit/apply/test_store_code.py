@@ -11,6 +11,8 @@ from raftify_ffi._apply.store_code import store_code_id
 HELPERS = """
 import functools
 
+REOPEN = False
+
 def save(row):
     return "saved"
 
@@ -26,12 +28,13 @@ STORE = """
 import shop_helpers
 
 NODE_ID = 1
+is_stopping = False
 
 def logged(function):
     return lambda *arguments: function(*arguments)
 
 def export(close=True):
-    return "exported"
+    return "exported", shop_helpers.REOPEN, is_stopping, NODE_ID
 
 HANDLERS = {"export": export}
 
@@ -53,6 +56,8 @@ class Pool:
         return "connected"
 
 class Base:
+    POOLED = False
+
     @staticmethod
     def check(data):
         return data in {"a", "b", "checked"}
@@ -87,12 +92,19 @@ def test_an_edit_of_code_that_the_store_uses_changes_the_id(monkeypatch, edited)
     assert id_after(monkeypatch, f'"{edited}"', '"fixed"') != id_after(monkeypatch)
 
 
-def test_a_changed_default_of_a_flag_changes_the_id(monkeypatch):
-    assert id_after(monkeypatch, "close=True", "close=False") != id_after(monkeypatch)
+@pytest.mark.parametrize("flag", ["close=", "REOPEN = ", "POOLED = "])
+def test_a_changed_flag_changes_the_id(monkeypatch, flag):
+    assert id_after(monkeypatch, flag, f"{flag}not ") != id_after(monkeypatch)
 
 
 @pytest.mark.parametrize(
-    ("old", "new"), [("NODE_ID = 1", "NODE_ID = 2"), ('"unused"', '"edited"'), ("class Pool", "# moved\nclass Pool")]
+    ("old", "new"),
+    [
+        ("NODE_ID = 1", "NODE_ID = 2"),
+        ("is_stopping = False", "is_stopping = True"),
+        ('"unused"', '"edited"'),
+        ("class Pool", "# moved\nclass Pool"),
+    ],
 )
 def test_data_paths_and_other_code_do_not_change_the_id(monkeypatch, old, new):
     assert id_after(monkeypatch, old, new, directory="/opt") == id_after(monkeypatch)
