@@ -125,7 +125,8 @@ fn s17_two_followers_that_close_their_connections_do_not_outvote_the_leader() {
 /// Every rejection is doubtful here. The simulator fails if a node stops without a cause.
 #[test]
 fn s17_commands_that_fail_on_every_node_stop_none_under_random_faults() {
-    for seed in seeds(10) {
+    // In seed 78, a doubt delays a member's backup for one repair until the next repair begins (S26, repair).
+    for seed in seeds(10).chain([78]) {
         println!("seed {seed}");
         let mut draws = Draws::new(seed);
         let profile = Profile::drawn(&mut draws);

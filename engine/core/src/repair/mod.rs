@@ -42,6 +42,12 @@ pub(crate) fn pending_repair(local: &Local, consensus: &Consensus) -> Option<Rep
     local.cluster.repair.filter(|repair| repair.index > consensus.snapshot_index())
 }
 
+/// The earliest known repair whose state this node has yet to receive. A restart forgets all but the latest.
+pub(crate) fn first_missed_repair(local: &Local, consensus: &Consensus, pipeline: &ApplyPipeline) -> Option<Repair> {
+    let mut repairs = local.cluster_history.iter().filter_map(|(_, cluster)| cluster.repair);
+    repairs.find(|repair| repair.index > consensus.snapshot_index() && !keeps_state(local, pipeline, *repair))
+}
+
 /// Whether this node's state is the one to keep. A durable state machine that is beyond the entry was
 /// repaired before, and has only lost the snapshot file.
 pub(crate) fn keeps_state(local: &Local, pipeline: &ApplyPipeline, repair: Repair) -> bool {

@@ -15,7 +15,7 @@ use crate::apply::sessions::Sessions;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::repair::{backup_path, keeps_state, pending_repair, Repairs};
+use crate::repair::{backup_path, first_missed_repair, keeps_state, pending_repair, Repairs};
 use crate::replication::pending_writes::PendingWrites;
 use crate::types::cluster::NodeId;
 use crate::types::log_state::SnapshotMeta;
@@ -129,7 +129,9 @@ impl Snapshots {
             return Some(pipeline.queued());
         }
         if !keeps_state(local, pipeline, repair) {
-            return Some(repair.index.saturating_sub(1)).filter(|_| !known_bugs::on(Bug::AppliesPastRepair));
+            // The commands after an earlier repair need that repair's state, which this node may still lack.
+            let first = first_missed_repair(local, consensus, pipeline).unwrap_or(repair);
+            return Some(first.index.saturating_sub(1)).filter(|_| !known_bugs::on(Bug::AppliesPastRepair));
         }
         // After a restart, the members are known only from a later index on (S13, members at their index).
         let members_known = local.cluster_history.front().map_or(0, |(index, _)| *index);
