@@ -20,7 +20,7 @@ from .._replicated.api.parts import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
 from .._util.cancel_scope import within_seconds
 from .leadership import CANNOT_LEAD, Member
-from .unreported_time import PartPath, Report, UnreportedTime, time_left
+from .unreported_time import PartPath, Report, UnreportedTime, has_fresh_alarms, time_left
 
 #: The minimum interval between two checks of the alarms, in seconds.
 _MIN_POLL_INTERVAL_S: Final = 0.01
@@ -130,8 +130,9 @@ class AlarmClock:
         """Returns the seconds until this part needs a report, or None if it has no alarms."""
         now = self._now(names, checked_at)
         when = _when(self._machine, names, self._term.number, now, self._term.noticed)
+        if time_left(timed_at(self._machine.state, names)) is None:
+            self._unreported.requested.discard(names)  # no alarm is counting down, so no member has missed any time
         if when is None:
-            self._unreported.requested.discard(names)
             return None
         return 0.0 if names in self._unreported.requested else when - now
 
@@ -193,27 +194,24 @@ def internal_call(machine: Machine, names: PartPath, method: Command[Any, Any, A
 def _when(machine: Machine, names: PartPath, term: int, now: float, noticed: dict[PartPath, float]) -> float | None:
     """Returns when this part needs its next time report, or None if it has no alarms."""
     part = timed_at(machine.state, names)
-    alarms, own = part.alarms, part._own_alarms()
+    alarms = part.alarms
     left = time_left(part)
-    has_fresh = bool(alarms.fresh or (own is not None and own.fresh))
-    if left is None and not has_fresh:
-        return None
-
-    # Remaining times are estimated from the last report, which may precede a long outage. And the delays of new alarms
-    # must start even if every term is short.
-    if alarms.term != term and part.raft._format >= EARLY_TIME_REPORT_FORMAT:
-        return now
+    is_first_report = alarms.term != term
 
     when = None
     if left is not None:
+        # Remaining times are estimated from the last report, which may precede a long outage.
+        if is_first_report and part.raft._format >= EARLY_TIME_REPORT_FORMAT:
+            return now
         interval = min(max(_MIN_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left), _MAX_REPORT_INTERVAL_S)
         when = _reported_at(part, term) + min(left, interval)
-    if has_fresh:
+    if has_fresh_alarms(part):
         delay = min(part._MAX_START_DELAY_S, _MAX_REPORT_INTERVAL_S)
         if len(alarms.fresh) >= MAX_ALARMS_PER_COMMAND:
             delay = 0.0  # one command starts them all, so they must not accumulate
         elif alarms.fresh:
             delay = min(delay, _MAX_LATE_FRACTION * alarms.shortest)
-        counting = noticed.setdefault(names, now) + delay
+        # The wait in earlier terms counts, so that new alarms start even if every term is short.
+        counting = noticed.setdefault(names, 0.0 if is_first_report else now) + delay
         when = counting if when is None else min(when, counting)
     return when

@@ -101,12 +101,12 @@ class UnreportedTime:
         return stopwatch.read(now) if self._is_running else stopwatch.earlier
 
     def measurements(self) -> list[Measurement]:
-        """Returns the measurements of the parts whose alarms are counting down."""
+        """Returns the measurements of the parts that have alarms."""
         now = time.monotonic()
         return [
             Measurement(names, Report(part.alarms.term, part.alarms.told), self.since_report(names, part, now))
             for names, part in self._parts()
-            if time_left(part) is not None
+            if time_left(part) is not None or has_fresh_alarms(part)
         ]
 
     def _parts(self) -> Iterator[tuple[PartPath, Timed]]:
@@ -135,6 +135,12 @@ def time_left(part: Timed) -> float | None:
     own = part._own_alarms()
     times = (part.alarms.next(), None if own is None else own.next())
     return min((left for left in times if left is not None), default=None)
+
+
+def has_fresh_alarms(part: Timed) -> bool:
+    """Returns whether the part has alarms that start to count down at the next report."""
+    own = part._own_alarms()
+    return bool(part.alarms.fresh or (own is not None and own.fresh))
 
 
 def load_measurements(directory: Path) -> list[Measurement]:

@@ -83,6 +83,30 @@ async def test_an_alarm_fires_although_every_term_is_shorter(
     assert time.monotonic() - begun >= DELAY_S
 
 
+@pytest.mark.parametrize(("nodes", "end_term"), [(3, transfer_on_the_leader), (1, restart_the_leader)])
+async def test_a_new_alarm_starts_to_count_although_every_term_is_shorter_than_its_wait(
+    raft_cluster: RaftClusters, nodes: int, end_term: Callable[[LoopCluster], Awaitable[None]]
+) -> None:
+    cluster = await raft_cluster(Guests, nodes=nodes)
+    await cluster.call(Guests.come, "ann", 10 * DELAY_S)  # it waits for a tenth of that
+
+    for _ in range(MAX_TERMS):
+        await asyncio.sleep(TERM_S)
+        if not cluster.leader.store.alarms.fresh:
+            return
+        await end_term(cluster)
+        await cluster.wait_settled()
+        await cluster.call(Guests.left)
+    pytest.fail(f"the alarm has not started in {MAX_TERMS} terms")
+
+
+async def set_counting_alarm(cluster: LoopCluster[Guests]) -> None:
+    """Sets an alarm of an hour. The report for a short alarm starts its countdown too."""
+    await cluster.call(Guests.come, "ann", HOUR_S)
+    await cluster.call(Guests.come, "bob", 0.01)
+    await until(lambda: cluster.call(Guests.left))
+
+
 async def has_reported(cluster: LoopCluster[Guests]) -> float:
     """Waits for a report of the current leader, and returns the time that has counted."""
     leader = await cluster.wait_settled()
@@ -106,7 +130,7 @@ async def test_the_ttl_of_a_key_counts_across_a_restart(raft_cluster: RaftCluste
 async def test_the_time_until_a_silent_leader_is_replaced_does_not_count(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(Guests, nodes=3)
     begun = time.monotonic()
-    await cluster.call(Guests.come, "ann", HOUR_S)
+    await set_counting_alarm(cluster)
     before = await has_reported(cluster)
 
     leader, followers = cluster.leader, cluster.followers
@@ -120,7 +144,7 @@ async def test_the_time_until_a_silent_leader_is_replaced_does_not_count(raft_cl
 
 async def test_the_leader_reports_the_time_when_a_member_returns(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(Guests, nodes=3)
-    await cluster.call(Guests.come, "ann", HOUR_S)
+    await set_counting_alarm(cluster)
     before = await has_reported(cluster)
     follower, events = cluster.followers[0], cluster.leader.raft.events()
 
@@ -151,7 +175,7 @@ async def test_a_node_restarts_without_its_saved_time(
     raft_cluster: RaftClusters, caplog: pytest.LogCaptureFixture, fault: str
 ) -> None:
     cluster = await raft_cluster(Guests, nodes=1)
-    await cluster.call(Guests.come, "ann", HOUR_S)
+    await set_counting_alarm(cluster)
     await has_reported(cluster)
     node = cluster.leader
     file = Path(node.raft.config.log_dir, "node-1", FILE_NAME)
@@ -172,7 +196,6 @@ async def test_a_node_whose_directory_is_gone_does_not_warn_of_late_alarms(
 ) -> None:
     async with nodes_at(tmp_path / "logs", {1: free_addrs(1)[0]}, lambda _: Guests()) as (node,):
         await node.call(Guests.come, "ann", HOUR_S)
-        await until(lambda: node.store.alarms.times)
         (tmp_path / "logs").rename(tmp_path / "elsewhere")
 
     assert FILE_NAME not in caplog.text
