@@ -54,7 +54,8 @@ pub(super) fn write_log(
             match log.write(&batch) {
                 Ok(()) => {
                     durations.sync.observe(begun.elapsed());
-                    let Ok(()) = tell.send(Input::Written(last)) else { return };
+                    // A driver that has stopped no longer listens, but its last write may mark the directory.
+                    let _ = tell.send(Input::Written(last));
                     batch = take_batch(&mut waiting);
                 }
                 Err(error) if awaits_room(&error) => {
@@ -114,5 +115,19 @@ mod tests {
         assert!(matches!(told.try_recv(), Ok(Input::Written(2))));
         assert!(matches!(told.try_recv(), Ok(Input::DiskFailed(_))));
         assert!(told.try_recv().is_err());
+    }
+
+    #[test]
+    fn queued_writes_are_stored_after_the_driver_has_stopped() {
+        let ((submit, queue), (record, batches)) = (channel(), channel());
+        let (tell, told) = tokio::sync::mpsc::unbounded_channel();
+        let entries = Some(Arc::new(vec![Entry { data: vec![0; BATCH_BYTES].into(), ..Entry::default() }]));
+        for number in 1..=2 {
+            submit.send(LogWrite { number, entries: entries.clone(), ..LogWrite::default() }).unwrap();
+        }
+        drop((submit, told));
+
+        write_log(Box::new(Recorder(record)), &queue, &Histograms::default(), &tell);
+        assert_eq!(batches.iter().collect::<Vec<_>>(), [[1], [2]]);
     }
 }
