@@ -12,6 +12,7 @@ from typing import Final
 from .._errors import StorageError
 from .._ffi.logs import raft_log
 from .._model.tls import TlsConfig
+from .._util.backoff import Backoff
 from .._util.cancel_scope import cancel_all, within_seconds
 from .._util.threads import in_thread
 from .bases import reason_for_base, temporary_backup
@@ -214,7 +215,8 @@ class Archiver:
             raft_log.info("taking a base backup, because %s", self._reason_for_base())
             await self.retries.run("taking a base backup", self._add_base, longest_pause=_LONGEST_BACKUP_PAUSE_S)
             # Back off from a destination that loses every base.
-            await self._wait(lambda: not self.checks.losses, self._read_interval * 2 ** min(self.checks.losses, 8))
+            backoff = Backoff(first=self._read_interval, longest=256 * self._read_interval)
+            await self._wait(lambda: not self.checks.losses, backoff.delay(self.checks.losses))
 
     async def _add_base(self) -> None:
         if (target := self.follower.current) is None or not self._reason_for_base():

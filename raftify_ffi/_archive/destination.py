@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Protocol, TypeVar
 
 from .._errors import StorageError
+from .._util.backoff import Backoff
 
 #: The number of bytes in which large objects are read and written.
 PIECE_BYTES: Final = 1 << 20
@@ -15,8 +16,7 @@ T = TypeVar("T")
 
 #: How long a read may fail without making progress.
 _PATIENCE_S: Final = 600.0
-_FIRST_PAUSE_S: Final = 0.5
-_LONGEST_PAUSE_S: Final = 5.0
+_BACKOFF: Final = Backoff(first=0.5, longest=5.0)
 
 
 class Destination(Protocol):
@@ -82,10 +82,11 @@ class Patient:
 
     def _resuming(self, read_rest: Callable[[], Iterable[T]]) -> Iterator[T]:
         failed_at: float | None = None
+        retries = 0
         while True:
             try:
                 for item in read_rest():
-                    failed_at = None
+                    failed_at, retries = None, 0
                     yield item
                 return
             except StorageError as error:
@@ -95,4 +96,5 @@ class Patient:
                 if failed_at is None:
                     failed_at = time.monotonic()
                     self._report(f"retrying for up to {_PATIENCE_S / 60:g} minutes: {error}")
-            time.sleep(min(_FIRST_PAUSE_S + waited, _LONGEST_PAUSE_S))
+            time.sleep(_BACKOFF.delay(retries))
+            retries += 1

@@ -20,6 +20,7 @@ from .._errors import (
     WrongDirectory,
 )
 from .._ffi.logs import raft_log
+from .._util.backoff import Backoff
 from .._util.cancel_scope import within_seconds
 
 T = TypeVar("T")
@@ -47,7 +48,8 @@ class Retries:
 
     async def run(self, action: str, attempt: Callable[[], Awaitable[T]], *, longest_pause: float = 10.0) -> T:
         """Returns the result of the first attempt that succeeds. `action` names it in the log."""
-        pause, logged_at = self._first_pause, -math.inf
+        backoff = Backoff(self._first_pause, longest_pause)
+        retries, logged_at = 0, -math.inf
         while True:
             try:
                 result = await attempt()
@@ -65,8 +67,8 @@ class Retries:
                     raft_log.info("%s works again", action)
                 return result
             with suppress(asyncio.TimeoutError):
-                await within_seconds(pause, self._woken.wait())
-            pause = min(2 * pause, longest_pause)
+                await within_seconds(backoff.delay(retries), self._woken.wait())
+            retries += 1
 
     def retry_now(self) -> None:
         """Ends the current pause of every step."""

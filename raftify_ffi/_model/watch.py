@@ -16,6 +16,7 @@ from .._errors import Closed, RaftError, Refused
 from .._ffi.event_queue import Answer
 from .._ffi.logs import raft_log
 from .._ffi.timeouts import Timeout
+from .._util.backoff import Backoff
 from .wrong_cluster import check_cluster_kind
 
 T = TypeVar("T")
@@ -26,9 +27,7 @@ Ask = Callable[[bytes, Answer | None, Timeout], Awaitable[Answer]]
 
 #: The duration of one long poll in seconds, after which a node replies that nothing has changed.
 _LONG_POLL_S: Final = 30.0
-#: The minimum and maximum retry backoff, in seconds.
-_MIN_BACKOFF_S: Final = 0.05
-_MAX_BACKOFF_S: Final = 1.0
+_BACKOFF: Final = Backoff(first=0.05, longest=1.0)
 
 
 class Question(Protocol[T_co]):
@@ -68,10 +67,10 @@ async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit
             return await ask(query, known, left)
         except Refused as error:
             check_cluster_kind(query, error)
-            if not question.asks_again(error) or (left is not None and left <= _MIN_BACKOFF_S):
+            if not question.asks_again(error) or (left is not None and left <= _BACKOFF.first):
                 raise
             if error.retryable:
-                await asyncio.sleep(_MIN_BACKOFF_S)  # the cluster is being bootstrapped
+                await asyncio.sleep(_BACKOFF.first)  # the cluster is being bootstrapped
 
 
 class Watch(AsyncIterator[T], Generic[T]):
@@ -93,7 +92,7 @@ class Watch(AsyncIterator[T], Generic[T]):
         return self
 
     async def __anext__(self) -> T:
-        known, pause = self._known, _MIN_BACKOFF_S
+        known, retries = self._known, 0
         while True:
             try:
                 answer = await answer_to(
@@ -102,15 +101,15 @@ class Watch(AsyncIterator[T], Generic[T]):
             except RaftError as error:
                 if not error.retryable or isinstance(error, (Closed, Refused)):
                     raise
-                if known is None and pause == _MIN_BACKOFF_S:  # the address may be wrong
+                if known is None and retries == 0:  # the address may be wrong
                     text = "a watch is waiting for the cluster, and keeps retrying: %s"
                     raft_log.warning(text, error)
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, _MAX_BACKOFF_S)
+                await asyncio.sleep(_BACKOFF.delay(retries))
+                retries += 1
                 continue
             if known is None or answer.digest != known.digest:
                 return self._take(answer)
-            pause = _MIN_BACKOFF_S
+            retries = 0
 
     def _take(self, answer: Answer) -> T:
         value = self._question.read(answer.data)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import random
 import time
 from typing import Any, Final
 
@@ -17,6 +16,7 @@ from ..._errors import RaftTimeout, Refused
 from ..._ffi.timeouts import remaining
 from ..._model.quota import format_size
 from ..._model.wrong_cluster import check_cluster_kind
+from ..._util.backoff import FULL_JITTER, Backoff, jittered
 from ..commands import read_parameters, read_query, write_query, write_session_query
 from ..errors import CURSOR_LOST, NODE_BUSY, is_unknown_query
 from ..format import ID_BYTES, BatchHeader, Fetch, read_rows, split_batch, write_fetch
@@ -24,9 +24,8 @@ from .attempts import RETRY_DELAY_S, request_header, start_cancel
 from .results import Result, Spool
 
 _MAX_RETRY_DELAY_S: Final = 1.0
-#: The limits of the random delay after a busy node has sent a query back. They are long, because many others retry too.
-_FIRST_BUSY_DELAY_S: Final = 0.25
-_MAX_BUSY_DELAY_S: Final = 2.0
+#: The delays after a busy node has sent a query back. They are long, because many others retry too.
+_BUSY_BACKOFF: Final = Backoff(first=0.25, longest=2.0, jitter=FULL_JITTER)
 
 
 async def run_query(
@@ -94,7 +93,7 @@ class QueryTransfer:
 
     async def _first_batch(self, query: bytes) -> bytes:
         """Sends the query, and again whenever a busy node sends it back."""
-        max_delay = 0.0
+        retries = 0
         while True:
             limit = self._time_left()
             try:
@@ -102,14 +101,14 @@ class QueryTransfer:
                     return await self._caller.ask_stale(query, limit)
                 return (await self._caller.ask(query, None, limit)).data
             except RaftTimeout as error:
-                if max_delay:
+                if retries:
                     raise _busy_timeout() from error
                 raise
             except Refused as error:
                 if error.code != NODE_BUSY:
                     raise
-            max_delay, limit = min(2 * max_delay or _FIRST_BUSY_DELAY_S, _MAX_BUSY_DELAY_S), self._time_left()
-            await asyncio.sleep(random.uniform(0, max_delay if limit is None else min(max_delay, limit)))
+            await asyncio.sleep(_BUSY_BACKOFF.delay(retries, limit=self._time_left()))
+            retries += 1
             if self._time_left() == 0:
                 raise _busy_timeout()
 
@@ -146,7 +145,7 @@ class QueryTransfer:
         self.spool.discard()
         self.spool = Spool()
         self._lost_cursors += 1
-        await asyncio.sleep(random.uniform(0, min(RETRY_DELAY_S * self._lost_cursors**2, _MAX_RETRY_DELAY_S)))
+        await asyncio.sleep(jittered(min(RETRY_DELAY_S * self._lost_cursors**2, _MAX_RETRY_DELAY_S), FULL_JITTER))
 
     def _timed_out(self) -> RaftTimeout:
         repeats = f", and the query had to start again {self._lost_cursors} times" if self._lost_cursors else ""

@@ -19,12 +19,13 @@ from ..._errors import (
 )
 from ..._ffi.logs import raft_log
 from ..._model.background import CLOSED
+from ..._util.backoff import Backoff, jittered
 
 T = TypeVar("T")
 
 _TRANSIENT: Final = (LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
-_MIN_BACKOFF_S: Final = 0.05
 MAX_BACKOFF_S: Final = 1.0
+_BACKOFF: Final = Backoff(first=0.05, longest=MAX_BACKOFF_S)
 
 
 def is_transient(error: BaseException) -> bool:
@@ -34,7 +35,7 @@ def is_transient(error: BaseException) -> bool:
 
 async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
     """Retries a call until the cluster answers it. The call must be idempotent."""
-    backoff = _MIN_BACKOFF_S
+    retries = 0
     while True:
         try:
             return await call()
@@ -42,8 +43,8 @@ async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
             if not is_transient(error):
                 raise
             log_failure("a call", error)
-        await asyncio.sleep(backoff)
-        backoff = min(2 * backoff, MAX_BACKOFF_S)
+        await asyncio.sleep(_BACKOFF.delay(retries))
+        retries += 1
 
 
 async def until_closed(what: str, call: Callable[[], Awaitable[T]]) -> T:
@@ -59,7 +60,7 @@ async def until_closed(what: str, call: Callable[[], Awaitable[T]]) -> T:
             if type(error) not in logged:
                 logged.add(type(error))
                 log_failure(what, error, "it is retried until it succeeds")
-        await asyncio.sleep(MAX_BACKOFF_S)
+        await asyncio.sleep(jittered(MAX_BACKOFF_S))
 
 
 def log_failure(what: str, error: RaftError, outcome: str = "it is retried") -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
@@ -13,6 +12,7 @@ from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from ..._model.sizes import Size
+from ..._util.backoff import FULL_JITTER, jittered
 from .._common.paging import wanted
 from .._common.part import Values
 from .._common.typed import V, ValueCodec
@@ -383,7 +383,7 @@ class Transaction(Generic[V]):
             except Refused as refused:
                 if refused.code != "changed":
                     raise
-                await asyncio.sleep(random.random() * _BACKOFF_STEP_S * tries)
+                await asyncio.sleep(jittered(_BACKOFF_STEP_S * tries, FULL_JITTER))
                 return False
         return True
 

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from raftify_ffi._ffi.logs import raft_log
+from raftify_ffi._util import backoff
 from raftify_ffi.kit._leases import handles
 from raftify_ffi.kit._queues.job_table import JobTable
 
@@ -90,7 +91,7 @@ def run(profile: Profile, *, is_verbose: bool = False, scenario: type | None = N
         stack.enter_context(patch.object(time, "clock_gettime", lambda _: loop.now))
         stack.enter_context(patch.object(time, "time", lambda: EPOCH + loop.now))
         stack.enter_context(patch.object(secrets, "token_hex", lambda _: f"{names.getrandbits(40):010x}"))
-        stack.enter_context(patch.object(random, "random", names.random))
+        stack.enter_context(patch.object(backoff, "_random_fraction", names.random))
         stack.enter_context(patch.object(time, "time_ns", lambda: int((EPOCH + loop.now) * 1e9)))
         # A holder's default name decides which items of a partition it gets.
         host = SimpleNamespace(gethostname=lambda: "host", getpid=lambda: 1)
