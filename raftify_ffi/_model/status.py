@@ -246,7 +246,7 @@ class Status:
     @property
     def is_leader(self) -> bool:
         """Whether this node considers itself the leader. For work that only the leader does, use `Raft.leadership`."""
-        return self.role is Role.LEADER
+        return self.role == Role.LEADER
 
     def __repr__(self) -> str:
         error = "" if self.error is None else f", error={self.error!r}"

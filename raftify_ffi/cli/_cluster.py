@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import json
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from .._errors import ConnectionFailed, NoLeader, RaftTimeout, Refused, TlsError
+from .._errors import Refused
 from .._model.tls import TlsConfig
 from .._model.url import is_url
 from .._util.cancel_scope import cancel_all, within_seconds
@@ -26,7 +25,6 @@ T = TypeVar("T")
 
 #: Marks the errors about a node's limit of connections, which have no code of their own in any release.
 CONNECTION_LIMIT_ADVICE: Final = "close some (one client per process is enough)"
-Status = Mapping[str, Any]
 
 #: How long to wait for the other addresses if one has accepted a connection. A machine that is down never refuses one.
 _PROBE_WAIT_S: Final = 0.5
@@ -162,25 +160,6 @@ async def transfer_leader(client: RaftServiceClient, node_id: int | None, timeou
     await client.transfer_leader(timeout=timeout)
     now = await client.status(timeout=timeout)
     return now.leader_id if now.term > before.term else None
-
-
-async def node_status(addr: str, timeout: float) -> dict[str, Any]:
-
-    async with connected([addr], timeout) as client:
-        try:
-            status: dict[str, Any] = json.loads(await client.debug_node(timeout=timeout))
-        except TlsError:
-            raise
-        except (ConnectionFailed, NoLeader, RaftTimeout) as error:  # one class for each moment at which time is up
-            if CONNECTION_LIMIT_ADVICE in str(error):
-                reason = str(error).rpartition(f"{addr}: ")[2]
-                raise CliError(f"{addr}: {reason}", ExitCode.NO_CONNECTION) from error
-            raise CliError(
-                f"{addr}: the connection was accepted, but no node answered within {timeout:g} s; check whether the "
-                "node is hung, or whether another service uses this port",
-                ExitCode.NO_CONNECTION,
-            ) from error
-        return status
 
 
 def change(addr: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]], *, session: bool = False) -> T:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from typing import Any
 
 import click
 
 from . import _cluster, _options, _persisted, _render
 from ._exit import InvalidUsage
+from ._node_status import NodeStatus, node_status
 from ._shares import shares_table
 
 
@@ -21,14 +20,15 @@ def _node(addr: str, timeout: float, output: str | None) -> None:
     first, *others = _cluster.split_addrs([addr])
     if others:
         raise InvalidUsage(f"{addr}: expected the address of one node; for several nodes, use: raftify_cli status")
-    status = asyncio.run(_cluster.node_status(first, timeout))
+    status = asyncio.run(node_status(first, timeout))
     if _render.wants_json(output):
-        _render.print_json(status)
+        _render.print_json(status.raw)
         return
     console = _render.console()
     # The histograms and the fingerprints of code are only of use to programs.
-    plain = {key: value for key, value in status.items() if key not in ("peers", "shares", "durations", "other_code")}
-    console.print(_render.fields(f"node {status.get('node_id')} at {first}", plain))
+    omitted = ("peers", "shares", "durations", "other_code")
+    plain = {key: value for key, value in status.raw.items() if key not in omitted}
+    console.print(_render.fields(f"node {status.node_id} at {first}", plain))
     if peers := peer_rows(status):
         columns = ("peer", "addr", "kind", "connected", "match", "lag", "seen")
         console.print(_render.table(None, columns, peers, narrow=True))
@@ -36,18 +36,15 @@ def _node(addr: str, timeout: float, output: str | None) -> None:
         console.print(shares)
 
 
-def peer_rows(status: _cluster.Status) -> list[list[object]]:
+def peer_rows(status: NodeStatus) -> list[list[object]]:
     """Returns a table row for each member, as this node knows them. Only the leader knows match and
     lag."""
-    peers: Mapping[str, Mapping[str, Any]] = status.get("peers") or {}
     rows: list[list[object]] = []
-    for key in sorted(peers, key=int):
-        peer = peers[key]
-        kind = "learner" if int(key) in (status.get("learners") or []) else "voter"
-        connected_ = "yes" if peer.get("connected") else "no"
-        seen = peer.get("last_seen")
-        since = None if seen is None else f"{seen:.1f} s"
-        rows.append([int(key), peer.get("addr"), kind, connected_, peer.get("match_index"), peer.get("lag"), since])
+    for node, peer in sorted(status.peers.items()):
+        kind = "learner" if node in status.learners else "voter"
+        connected = "yes" if peer.connected else "no"
+        since = None if peer.last_seen is None else f"{peer.last_seen:.1f} s"
+        rows.append([node, peer.addr, kind, connected, peer.match_index, peer.lag, since])
     return rows
 
 

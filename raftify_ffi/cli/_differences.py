@@ -1,11 +1,13 @@
-"""Describes differences between the members' states, replaced states and unfinished repairs, from the JSON of a status."""
+"""Describes differences between the members' states, replaced states and unfinished repairs."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Sequence
+from typing import Final
 
+from .._model.digests import ReplacedState, StateDifference
 from .._util.escape import escape
+from ._node_status import NodeStatus
 
 REPAIR_ADVICE: Final = "Find out which node is right (the majority can be wrong), fix the cause, and run"
 ACKNOWLEDGE_ADVICE: Final = (
@@ -21,48 +23,49 @@ def nodes(ids: Sequence[int]) -> str:
     return f"node{'s' * (len(ids) != 1)} {', '.join(map(str, ids))}"
 
 
-def describe(difference: Mapping[str, Any]) -> str:
-    where = f" in {escape(difference['label'])}" if difference["label"] else ""
-    return f"states differ{where} at index {difference['index']}: {' versus '.join(map(nodes, difference['groups']))}"
+def describe(difference: StateDifference) -> str:
+    where = f" in {escape(difference.label)}" if difference.label else ""
+    return f"states differ{where} at index {difference.index}: {' versus '.join(map(nodes, difference.groups))}"
 
 
-def known(status: Mapping[str, Any] | None) -> list[str]:
+def known(status: NodeStatus) -> list[str]:
     """Describes each difference that this node knows of."""
-    return [describe(one) for one in ((status or {}).get("verification") or {}).get("differences", ())]
+    return [describe(one) for one in status.verification.differences] if status.verification else []
 
 
-def describe_replaced(node: int, state: Mapping[str, Any]) -> str:
+def describe_replaced(node: int, state: ReplacedState) -> str:
     return (
-        f"node {node} gave up its state at index {state['index']} for a snapshot from node {state['source']} while "
-        f"the states differed; its backup is {escape(state['backup'])}"
+        f"node {node} gave up its state at index {state.index} for a snapshot from node {state.source} while "
+        f"the states differed; its backup is {escape(state.backup)}"
     )
 
 
-def replaced(statuses: Iterable[Mapping[str, Any]]) -> list[str]:
+def replaced(statuses: Iterable[NodeStatus]) -> list[str]:
     """Describes each replaced state that has not been acknowledged."""
     return [
-        describe_replaced(status["node_id"], state)
+        describe_replaced(status.node_id, state)
         for status in statuses
-        for state in (status.get("verification") or {}).get("replaced_states", ())
+        if status.verification
+        for state in status.verification.replaced_states
     ]
 
 
-def held_back(statuses: Iterable[Mapping[str, Any]]) -> dict[int, str]:
+def held_back(statuses: Iterable[NodeStatus]) -> dict[int, str]:
     """Describes the nodes whose state is invalid, with their ways out."""
     return {
-        status["node_id"]: f"node {status['node_id']} is held back: {escape(status['error'] or '')}"
+        status.node_id: f"node {status.node_id} is held back: {escape(status.error or '')}"
         for status in statuses
-        if status.get("canary")
+        if status.canary
     }
 
 
-def failed_repairs(statuses: Iterable[Mapping[str, Any]]) -> list[str]:
+def failed_repairs(statuses: Iterable[NodeStatus]) -> list[str]:
     """Describes why nodes cannot finish a repair."""
-    errors = ((status["node_id"], (status.get("repair") or {}).get("error")) for status in statuses)
+    errors = ((status.node_id, status.repair.error) for status in statuses if status.repair)
     return [f"node {node} cannot finish the repair: {error}" for node, error in errors if error]
 
 
-def unchecked(status: Mapping[str, Any]) -> str:
+def unchecked(status: NodeStatus) -> str:
     """Names the members that keep states from being compared, or returns `""`."""
-    waiting = (status.get("verification") or {}).get("waiting_for")
+    waiting = status.verification.waiting_for if status.verification else ()
     return f"states are not compared, because of another release or store on {nodes(waiting)}" if waiting else ""

@@ -41,14 +41,15 @@ def status(addrs: tuple[str, ...], watch: bool, shares: bool, timeout: float, ou
     healthy, why = view.judge()
     if _render.wants_json(output):
         told = {"healthy": healthy, "reason": why, "advice": [str(one) for one in view.advice()]}
-        _render.print_json({**told, "nodes": view.statuses, "unreachable": view.failures()})
+        nodes = [one.raw for one in view.statuses]
+        _render.print_json({**told, "nodes": nodes, "unreachable": view.failures()})
         return
     console = _render.console()
     console.print(_status.headline(view))
     console.print(_status.status_table(view))
     if details := _status.explained(view):
         console.print(details)
-    if (newest := view.newest()) is not None and newest.get("format"):
+    if (newest := view.newest()) is not None and newest.format:
         console.print(_render.styled(describe_format(newest)))
     if (table := shares_table(view.statuses, only_full=not shares)) is not None:
         console.print(table)

@@ -23,7 +23,7 @@ async def find_leader(addrs: Sequence[str], timeout: float) -> _status.View:
         while True:
             await asyncio.sleep(_MEMBER_WAIT_S)
             view = await _status.look(addrs, _MEMBER_WAIT_S)
-            if (newest := view.newest()) is not None and newest["role"] == "leader":
+            if (newest := view.newest()) is not None and newest.is_leader:
                 return view
 
     tasks = [asyncio.ensure_future(_status.look(addrs, timeout)), asyncio.ensure_future(poll())]
@@ -47,19 +47,18 @@ def leader_show(addr: str, timeout: float, output: str | None) -> None:
     addrs = _cluster.split_addrs([addr])
     view = asyncio.run(find_leader(addrs, timeout))
     newest = view.member_status()
-    leader = newest["leader_id"]
+    leader = newest.leader_id
     if leader is None:
         raise CliError(
-            f"no leader is known in term {newest['term']}; for details, run: raftify_cli status {addrs[0]}",
+            f"no leader is known in term {newest.term}; for details, run: raftify_cli status {addrs[0]}",
             ExitCode.UNHEALTHY,
         )
-    addr = (
-        newest["addr"] if leader == newest["node_id"] else (newest.get("peers") or {}).get(str(leader), {}).get("addr")
-    )
+    addresses = {node: peer.addr for node, peer in newest.peers.items()} | {newest.node_id: newest.addr}
+    leader_addr = addresses.get(leader)
     if _render.wants_json(output):
-        _render.print_json({"leader_id": leader, "leader_addr": addr, "term": newest["term"]})
+        _render.print_json({"leader_id": leader, "leader_addr": leader_addr, "term": newest.term})
     else:
-        _render.console().print(f"node {leader} at {addr} leads in term {newest['term']}")
+        _render.console().print(f"node {leader} at {leader_addr} leads in term {newest.term}")
 
 
 @leader.command("transfer", short_help="Transfer leadership to another voter.")

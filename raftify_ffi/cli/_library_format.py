@@ -2,35 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from dataclasses import asdict
+from typing import Any, Final
 
+from .._model.status import LibraryFormat
 from .._model.store_kind import SQL_PAGES_VERSION
+from ._node_status import NodeStatus
+
+#: A node omits the format from its status if no member supports one above this.
+_FIRST_FORMAT: Final = LibraryFormat(active=1)
 
 
-def format_of(status: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Returns the library format in a node's status. A node omits it if no member supports a format above 1."""
-    return status.get("format") or {"active": 1, "since_index": 0, "supported": {}, "waiting_for": []}
+def format_json(status: NodeStatus) -> dict[str, Any]:
+    """Returns the library format as the node has reported it."""
+    return status.raw.get("format") or asdict(_FIRST_FORMAT)
 
 
-def describe_format(status: Mapping[str, Any]) -> str:
+def describe_format(status: NodeStatus) -> str:
     """Returns the active format, and why each member blocks a newer one."""
-    format = format_of(status)
-    text = f"library format {format['active']} is active"
-    if format["since_index"]:
-        text += f" since index {format['since_index']}"
-    if not format["waiting_for"]:
+    format = status.format or _FIRST_FORMAT
+    text = f"library format {format.active} is active"
+    if format.since_index:
+        text += f" since index {format.since_index}"
+    if not format.waiting_for:
         return text
-    reasons = [f"node {node} ({_reason(status, node)})" for node in format["waiting_for"]]
+    reasons = [f"node {node} ({_reason(status, format, node)})" for node in format.waiting_for]
     return f"{text}; a newer format is waiting for {', '.join(reasons)}"
 
 
-def _reason(status: Mapping[str, Any], node: int) -> str:
-    peer = (status.get("peers") or {}).get(str(node)) or {}
-    if node != status["node_id"] and not peer.get("connected"):
+def _reason(status: NodeStatus, format: LibraryFormat, node: int) -> str:
+    is_connected = node in status.peers and status.peers[node].connected
+    if node != status.node_id and not is_connected:
         return "not connected"
-    supported = format_of(status)["supported"]
-    is_upgraded = supported.get(str(node), 1) >= max(supported.values(), default=1)
-    known = (status.get("versions") or {}).get("known", {}).values()
-    is_sql = "switch_check_index" in status or any(SQL_PAGES_VERSION in versions for versions in known)
+    is_upgraded = format.supported.get(node, 1) >= max(format.supported.values(), default=1)
+    known = status.versions.known.values() if status.versions else ()
+    is_sql = status.switch_check_index is not None or any(SQL_PAGES_VERSION in versions for versions in known)
     return "not ready for the switch to pages" if is_upgraded and is_sql else "needs an upgrade"

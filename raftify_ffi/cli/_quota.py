@@ -44,11 +44,11 @@ def quota_show(addr: str, timeout: float, output: str | None) -> None:
     """Show the size of the state and its quota."""
     view = asyncio.run(find_leader(_cluster.split_addrs([addr]), timeout))
     newest = view.member_status()
-    if not (facts := newest.get("quota")):
+    if (facts := newest.quota) is None:
         raise InvalidUsage(
-            f"node {newest['node_id']} does not report the size of its state; upgrade it, or add state_size() to its store"
+            f"node {newest.node_id} does not report the size of its state; upgrade it, or add state_size() to its store"
         )
-    _render.say(output, quota_usage(facts["size"], facts["limit"], facts["enforced"]), facts)
+    _render.say(output, quota_usage(facts.size, facts.limit, facts.enforced), newest.raw["quota"])
 
 
 @quota.command("list", short_help="List the prefixes with their sizes and quotas.")

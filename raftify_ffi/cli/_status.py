@@ -9,12 +9,13 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .._model.quota import quota_usage, quota_warning
-from .._model.status import SlowMember, not_joined
+from .._model.status import PeerStatus, QuotaStatus, Role, not_joined
 from .._model.store_kind import STORE_MISMATCH_ADVICE
 from .._model.tls import certificate_warning
 from . import _differences, _render
-from ._cluster import CONNECTION_LIMIT_ADVICE, node_status, split_addrs
+from ._cluster import CONNECTION_LIMIT_ADVICE, split_addrs
 from ._exit import CliError, ExitCode, code_of, one_line
+from ._node_status import NodeStatus, node_status
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -52,7 +53,7 @@ class Verdict(NamedTuple):
 class View:
     """The answers of all addresses: for each its status, or the reason why there is none."""
 
-    answers: dict[str, dict[str, Any] | CliError]
+    answers: dict[str, NodeStatus | CliError]
     #: The seconds since each silent address was asked, when the leader gave its answer.
     asked: Mapping[str, float] = field(default_factory=dict)
     #: Member ids by address, from an earlier poll. They are used when no node reports them now.
@@ -61,7 +62,7 @@ class View:
     behind: Mapping[int, str] = field(default_factory=dict)
 
     @property
-    def statuses(self) -> list[dict[str, Any]]:
+    def statuses(self) -> list[NodeStatus]:
         return [answer for answer in self.answers.values() if not isinstance(answer, CliError)]
 
     def failures(self) -> dict[str, str]:
@@ -69,75 +70,81 @@ class View:
 
     def ids(self) -> dict[str, int]:
         """Returns the ids of the members by their addresses, as the nodes that answer know them."""
-        own = {str(status["addr"]): int(status["node_id"]) for status in self.statuses}
-        members = [status for status in self.statuses if status["role"] != "waiting"]
-        peers = (status.get("peers") or {} for status in members or self.statuses)
-        named = {peer["addr"]: int(key) for known in peers for key, peer in known.items() if peer.get("addr")}
+        own = {status.addr: status.node_id for status in self.statuses}
+        members = [status for status in self.statuses if status.role != Role.WAITING]
+        peers = (status.peers for status in members or self.statuses)
+        named = {peer.addr: node for known in peers for node, peer in known.items() if peer.addr}
         return {**own, **named} or dict(self.known)
 
     def reasons(self) -> list[str]:
         """Returns the reasons why nodes have failed, or do not answer."""
-        errors = [f"node {status['node_id']}: {status['error']}" for status in self.statuses if status.get("error")]
+        errors = [f"node {status.node_id}: {status.error}" for status in self.statuses if status.error]
         return [*errors, *self.failures().values()]
 
     def refused(self) -> dict[int, str]:
         """Returns the members that other members refuse, and why."""
         found: dict[int, str] = {}
         for status in self.statuses:
-            for key, peer in (status.get("peers") or {}).items():
-                if peer.get("refused"):
-                    reason = str(peer["refused"])
-                    found.setdefault(int(key), reason if reason.startswith(f"node {key} ") else f"node {key}: {reason}")
+            for node, peer in status.peers.items():
+                if reason := peer.refused:
+                    found.setdefault(node, reason if reason.startswith(f"node {node} ") else f"node {node}: {reason}")
         return found
 
     def _connection_errors(self) -> list[str]:
         """Returns why nodes cannot connect to members that are known to be running."""
-        running = {status["node_id"] for status in self.statuses if status["role"] != "stopped"}
+        running = {status.node_id for status in self.statuses if status.role != Role.STOPPED}
         return [
-            f"node {key} is running, but node {status['node_id']} cannot connect to it "
-            f"({peer['connection_error']}); check the address and the network"
+            f"node {node} is running, but node {status.node_id} cannot connect to it "
+            f"({peer.connection_error}); check the address and the network"
             for status in self.statuses
-            for key, peer in (status.get("peers") or {}).items()
-            if peer.get("connection_error") and int(key) in running
+            for node, peer in status.peers.items()
+            if peer.connection_error and node in running
         ]
 
     def held_up(self) -> str:
         """Returns the members that block activation of the next state machine version, or an empty string if no
         version is pending."""
-        newest = self.newest() or {}
-        versions = newest.get("versions")
-        if not versions:
+        newest = self.newest()
+        if newest is None or newest.versions is None:
             return ""
-        following, known = versions["in_force"] + 1, versions["known"]
-        members = sorted((*newest["voters"], *newest["learners"]))
-        late = [node for node in members if following not in known.get(str(node), ())]
-        if not late or len(late) == len(members):
+        following, known = newest.versions.in_force + 1, newest.versions.known
+        late = [node for node in newest.members if following not in known.get(node, ())]
+        if not late or late == newest.members:
             return ""
         return f"version {following} is waiting for the new application on {_differences.nodes(late)}"
 
     def mixture(self) -> str:
         """Returns which members run which language, and what to do. Returns an empty text if it is the
         same everywhere."""
-        languages = (self.newest() or {}).get("languages")
-        return (
-            f"{languages}, which may compute different results; run the same version on every node" if languages else ""
-        )
+        newest = self.newest()
+        if newest is None or not newest.languages:
+            return ""
+        return f"{newest.languages}, which may compute different results; run the same version on every node"
+
+    def leader_id(self) -> int | None:
+        newest = self.newest()
+        return None if newest is None else newest.leader_id
+
+    def quota(self) -> QuotaStatus | None:
+        newest = self.newest()
+        return None if newest is None else newest.quota
 
     def quota_warning(self) -> str:
         """Returns a warning if the state is close to its quota, and otherwise an empty string."""
-        newest = self.newest() or {}
-        quota = newest.get("quota")
-        return quota_warning(quota["size"], quota["limit"], quota["enforced"], newest["addr"]) if quota else ""
+        newest, quota = self.newest(), self.quota()
+        if newest is None or quota is None:
+            return ""
+        return quota_warning(quota.size, quota.limit, quota.enforced, newest.addr)
 
     def disk_warning(self) -> str:
         """Returns a warning if a disk will reject writes before the quota does, as one that is shared can."""
-        quota = (self.newest() or {}).get("quota")
-        if not quota or quota["limit"] is None:
+        quota = self.quota()
+        if quota is None or quota.limit is None:
             return ""
         # New data takes room in the database or the log, and in two snapshots.
-        wanted = 3 * min(quota["limit"] - quota["size"], quota["size"] // 4)
-        disks = {status["node_id"]: status["disk"] for status in self.statuses if status.get("disk")}
-        if not (low := sorted(node for node, disk in disks.items() if disk["room"] < wanted)):
+        wanted = 3 * min(quota.limit - quota.size, quota.size // 4)
+        disks = {status.node_id: status.disk for status in self.statuses if status.disk}
+        if not (low := sorted(node for node, disk in disks.items() if disk.room < wanted)):
             return ""
         return (
             f"{_differences.nodes(low)} will run out of disk space before the state reaches its quota, so enlarge the "
@@ -146,7 +153,7 @@ class View:
 
     def clock_warning(self) -> str:
         """Returns a warning if the log's time is ahead of a node's clock, and otherwise an empty string."""
-        ahead = {status["node_id"]: status["log_time_ahead"] for status in self.statuses if "log_time_ahead" in status}
+        ahead = {status.node_id: status.log_time_ahead for status in self.statuses if status.log_time_ahead is not None}
         if not ahead:
             return ""
         return (
@@ -158,15 +165,15 @@ class View:
     def switch_blockers(self) -> list[str]:
         """Returns why members keep an SQL cluster from switching to pages. Members with the same reason share a text."""
         nodes: dict[str, list[int]] = {}
-        for status in sorted(self.statuses, key=lambda status: status["node_id"]):
-            if status.get("switch_blocker"):
-                nodes.setdefault(status["switch_blocker"], []).append(status["node_id"])
+        for status in sorted(self.statuses, key=lambda status: status.node_id):
+            if status.switch_blocker:
+                nodes.setdefault(status.switch_blocker, []).append(status.node_id)
         return [f"{_differences.nodes(ids)}: {text}" for text, ids in nodes.items()]
 
     def release_of(self, node: int | None) -> str | None:
         """Returns the release that the other members last saw on a node."""
-        peers = ((status.get("peers") or {}).get(str(node), {}) for status in self.statuses)
-        return next((peer["release"] for peer in peers if peer.get("release")), None)
+        peers = (status.peers[node] for status in self.statuses if node in status.peers)
+        return next((peer.release for peer in peers if peer.release), None)
 
     def certificates(self) -> tuple[list[str], list[str]]:
         """Returns a description of each certificate that has expired, and of each that is about to."""
@@ -174,107 +181,103 @@ class View:
         expiring: list[str] = []
         now = time.time()
         for status in self.statuses:
-            expires, due = status.get("certificate_expires"), status.get("certificate_renewal_due")
-            if expires is not None and (text := certificate_warning(status["node_id"], expires, due, now)):
+            expires, due = status.certificate_expires, status.certificate_renewal_due
+            if expires is not None and (text := certificate_warning(status.node_id, expires, due, now)):
                 (expired if expires <= now else expiring).append(text)
         return expired, expiring
 
     def is_full(self) -> bool:
         """Returns whether the cluster rejects writes because of the quota."""
-        quota = (self.newest() or {}).get("quota")
-        return bool(quota and quota["enforced"] and quota["size"] >= quota["limit"])
+        quota = self.quota()
+        if quota is None or quota.limit is None:
+            return False
+        return quota.enforced and quota.size >= quota.limit
 
     def first_failure(self) -> CliError:
         failures = (answer for answer in self.answers.values() if isinstance(answer, CliError))
         return next(failures, CliError("no node answers", ExitCode.NO_CONNECTION))
 
-    def newest(self) -> dict[str, Any] | None:
+    def newest(self) -> NodeStatus | None:
         """Returns the answer with the highest term, and among these the leader's if there is one.
         It describes the cluster best."""
         return max(
             self.statuses,
-            key=lambda s: (
-                s["role"] not in ("removed", "waiting"),
-                s["term"],
-                s["role"] == "leader",
-                s["commit_index"],
-            ),
+            key=lambda s: (s.role not in (Role.REMOVED, Role.WAITING), s.term, s.is_leader, s.commit_index),
             default=None,
         )
 
-    def member_status(self) -> dict[str, Any]:
+    def member_status(self) -> NodeStatus:
         """Like `newest`, but raises `CliError` unless a member has answered."""
         newest = self.newest()
         if newest is None:
             raise self.first_failure()
-        if newest["role"] == "waiting":
-            raise CliError(not_joined(newest["node_id"], newest["addr"]), ExitCode.UNHEALTHY)
+        if newest.role == Role.WAITING:
+            raise CliError(not_joined(newest.node_id, newest.addr), ExitCode.UNHEALTHY)
         return newest
 
     def members_only(self) -> View:
         """Returns the view without the addresses that belong to no member, such as that of a replaced machine.
         Only a leader's list of members is trusted for this. A node that waits to be added is kept."""
         leader = self.newest()
-        if leader is None or leader["role"] != "leader":
+        if leader is None or not leader.is_leader:
             return self
-        members = {peer.get("addr"): int(key) for key, peer in (leader.get("peers") or {}).items()}
-        members[leader["addr"]] = leader["node_id"]
+        members = {peer.addr: node for node, peer in leader.peers.items()}
+        members[leader.addr] = leader.node_id
 
-        def counts(status: dict[str, Any]) -> bool:
-            waits_to_be_added = status["role"] == "waiting" and bool(status.get("error"))
-            return waits_to_be_added or members.get(status["addr"]) == status["node_id"]
+        def counts(status: NodeStatus) -> bool:
+            waits_to_be_added = status.role == Role.WAITING and bool(status.error)
+            return waits_to_be_added or members.get(status.addr) == status.node_id
 
         kept = {
             addr: one
             for addr, one in self.answers.items()
-            if addr in members or (isinstance(one, dict) and counts(one))
+            if addr in members or (isinstance(one, NodeStatus) and counts(one))
         }
         return replace(self, answers=kept)
 
     def short_of(self, index: int) -> dict[int, str]:
         """Returns the running members that have not applied the log up to `index`, each with a description."""
         found: dict[int, str] = {}
-        statuses = {status["node_id"]: status for status in self.statuses}
+        statuses = {status.node_id: status for status in self.statuses}
         for node, status in statuses.items():
-            stored, applied = status["last_index"], status["applied_index"]
+            stored, applied = status.last_index, status.applied_index
             if stored < index:
                 found[node] = f"node {node} has not caught up: its log ends at index {stored} of {index}"
-            elif status["commit_index"] < index:
-                found[node] = (
-                    f"node {node} has not caught up: it has committed index {status['commit_index']} of {index}"
-                )
+            elif status.commit_index < index:
+                found[node] = f"node {node} has not caught up: it has committed index {status.commit_index} of {index}"
             elif applied < index:
                 found[node] = f"node {node} is slow or stuck in apply: it has applied index {applied} of {index}"
-        for key, peer in ((self.newest() or {}).get("peers") or {}).items():
-            stored = peer.get("match_index")
-            if int(key) not in statuses and self._hears(peer) and stored is not None and stored < index:
-                found[int(key)] = f"node {key} has not caught up: its log ends at index {stored} of {index}"
+        newest = self.newest()
+        for node, peer in newest.peers.items() if newest else ():
+            matched = peer.match_index
+            if node not in statuses and self._hears(peer) and matched is not None and matched < index:
+                found[node] = f"node {node} has not caught up: its log ends at index {matched} of {index}"
         return found
 
-    def _hears(self, peer: Mapping[str, Any]) -> bool:
+    def _hears(self, peer: PeerStatus) -> bool:
         """Returns whether the leader hears from that member. If the member was silent when it was
         asked from here, the leader must have heard from it since."""
-        limit = self.asked.get(str(peer.get("addr")), MAX_SILENCE_S)
-        return bool(peer.get("connected")) and (peer.get("last_seen") or 0.0) < limit
+        limit = self.asked.get(peer.addr, MAX_SILENCE_S)
+        return peer.connected and (peer.last_seen or 0.0) < limit
 
     def up(self) -> set[int]:
         """Returns the voters that take part."""
         newest = self.newest()
         if newest is None:
             return set()
-        up = {status["node_id"] for status in self.statuses if status["role"] in ("leader", "follower")}
+        up = {status.node_id for status in self.statuses if status.role in (Role.LEADER, Role.FOLLOWER)}
         full = {addr for addr, reason in self.failures().items() if CONNECTION_LIMIT_ADVICE in reason}
-        for key, peer in (newest.get("peers") or {}).items():
-            is_heard_by_leader = newest["role"] == "leader" and self._hears(peer)
-            only_refuses_clients = peer.get("addr") in full and peer.get("connected")
+        for node, peer in newest.peers.items():
+            is_heard_by_leader = newest.is_leader and self._hears(peer)
+            only_refuses_clients = peer.addr in full and peer.connected
             if is_heard_by_leader or only_refuses_clients:
-                up.add(int(key))
-        return up & (set(newest["voters"]) - self._waiting())
+                up.add(node)
+        return up & (set(newest.voters) - self._waiting())
 
     def _waiting(self) -> set[int]:
         """Returns the nodes that have nothing of a cluster yet. The leader hears from such a voter, too, but it
         is of no use to a majority."""
-        return {status["node_id"] for status in self.statuses if status["role"] == "waiting"}
+        return {status.node_id for status in self.statuses if status.role == Role.WAITING}
 
     def verdict(self) -> Verdict:
         """Returns whether the cluster is healthy, and why."""
@@ -286,11 +289,7 @@ class View:
         return verdict
 
     def _slow_member_warnings(self) -> list[str]:
-        slow = {
-            member["node_id"]: SlowMember(member["node_id"], member["cause"], member["delay"])
-            for status in self.statuses
-            for member in status.get("slow_members", ())
-        }
+        slow = {member.node_id: member for status in self.statuses for member in status.slow_members}
         return [f"warning: {slow[node]}" for node in sorted(slow)]
 
     def verdict_of_all(self) -> Verdict:
@@ -298,7 +297,7 @@ class View:
         newest = self.newest()
         if newest is None:
             return Verdict(False, "no node answers", list(self.failures().values()))
-        voters, up = set(newest["voters"]), self.up()
+        voters, up = set(newest.voters), self.up()
         majority = len(voters) // 2 + 1
         counted = f"{len(up)}/{len(voters)} voters up"
         missing = list(self.failures().values())
@@ -314,20 +313,20 @@ class View:
         errors, refused = [*mismatch, *errors], [] if mismatch else refused
         wrong = [reason for reason in (*errors, *diverged, *refused, *missing, *self.behind.values()) if reason]
         if not voters:
-            node = f"{newest['node_id']} {newest['addr']}"
+            node = f"{newest.node_id} {newest.addr}"
             advice = f"call raft.join() in its program, or run: raftify_cli member add MEMBER-ADDR {node}"
-            return Verdict(False, f"node {newest['node_id']} is waiting to join a cluster", wrong or [advice])
-        if newest["leader_id"] is None:
+            return Verdict(False, f"node {newest.node_id} is waiting to join a cluster", wrong or [advice])
+        if newest.leader_id is None:
             # Candidates do not count as up, because a majority cannot rely on them. They are running, though, so
             # they count as answering.
-            answering = voters & {s["node_id"] for s in self.statuses if s["role"] != "stopped"}
+            answering = voters & {s.node_id for s in self.statuses if s.role != Role.STOPPED}
             counted = f"{len(answering)}/{len(voters)} voters answer"
             wrong += self._connection_errors()
-            return Verdict(False, f"no leader in term {newest['term']}, so calls wait or fail; {counted}", wrong)
+            return Verdict(False, f"no leader in term {newest.term}, so calls wait or fail; {counted}", wrong)
         if len(up) < majority:
             return Verdict(False, f"{counted}: no majority, nothing can be committed", wrong)
         # A voter that is behind or reports an error cannot be relied on when another one fails.
-        sound = up - self.behind.keys() - {status["node_id"] for status in self.statuses if status.get("error")}
+        sound = up - self.behind.keys() - {status.node_id for status in self.statuses if status.error}
         if sound != up:
             counted += f", {len(sound)} healthy"
         if (spare := len(sound) - majority) >= 0:
@@ -343,8 +342,8 @@ class View:
             if spare >= 0:  # a full state or an alarm of the store may stop writes
                 counted += f"; the cluster still serves {'reads' if self.is_full() or self._alarms() else 'requests'}"
             return Verdict(False, counted, [*wrong, *expiring, *filter(None, [self.clock_warning()])])
-        leads = f"leader {newest['leader_id']}, term {newest['term']}"
-        changes = [f"node {one['node_id']}: {one['code_notice']}" for one in self.statuses if one.get("code_notice")]
+        leads = f"leader {newest.leader_id}, term {newest.term}"
+        changes = [f"node {one.node_id}: {one.code_notice}" for one in self.statuses if one.code_notice]
         notes = (counted, leads, self.held_up(), self.mixture(), _differences.unchecked(newest), *changes[:1])
         warnings = (
             f"warning: {text}"
@@ -363,10 +362,10 @@ class View:
         return healthy, "; ".join([summary, *shown, *self.hints()])
 
     def _alarms(self) -> list[str]:
-        return [status["store_alarm"] for status in self.statuses if status.get("store_alarm")]
+        return [status.store_alarm for status in self.statuses if status.store_alarm]
 
     def _overload(self) -> list[str]:
-        nodes = sorted(status["node_id"] for status in self.statuses if status.get("overloaded"))
+        nodes = sorted(status.node_id for status in self.statuses if status.overloaded)
         if not nodes:
             return []
         return [
@@ -378,8 +377,8 @@ class View:
         """Describes each background task that keeps failing, with the reason of the first node on which it does."""
         reasons: dict[str, dict[int, str]] = {}
         for status in self.statuses:
-            for task in status.get("failing_tasks", ()):
-                reasons.setdefault(task["name"], {})[status["node_id"]] = task["reason"]
+            for task in status.failing_tasks:
+                reasons.setdefault(task.name, {})[status.node_id] = task.reason
         return [
             f"the background task {name} keeps failing on {_differences.nodes(sorted(nodes))}: {nodes[min(nodes)]}"
             for name, nodes in reasons.items()
@@ -388,16 +387,16 @@ class View:
     def _lacks_majority(self) -> bool:
         """Returns whether a cluster exists, and too few of its voters run with their data to elect a leader."""
         newest = self.newest()
-        if newest is None or newest["role"] in ("waiting", "removed"):
+        if newest is None or newest.role in (Role.WAITING, Role.REMOVED):
             return False
-        candidates = {status["node_id"] for status in self.statuses if status["role"] == "candidate"}
-        voters = set(newest["voters"])
+        candidates = {status.node_id for status in self.statuses if status.role == Role.CANDIDATE}
+        voters = set(newest.voters)
         return 2 * len(voters & (self.up() | candidates)) <= len(voters)
 
     def hints(self) -> list[str]:
         """Returns what to do without a majority, while it is too early to tell whether it is lost."""
         newest = self.newest()
-        if newest is not None and newest["role"] == "waiting":
+        if newest is not None and newest.role == Role.WAITING:
             return self._network_hints()
         if not self._lacks_majority():
             return []
@@ -405,13 +404,13 @@ class View:
 
     def _network_hints(self) -> list[str]:
         """Returns why nodes cannot connect to members that this command has not reached either."""
-        answering = {status["node_id"] for status in self.statuses}
+        answering = {status.node_id for status in self.statuses}
         failures = {
-            key: f"node {status['node_id']} cannot connect to node {key} ({peer['connection_error']}), "
+            node: f"node {status.node_id} cannot connect to node {node} ({peer.connection_error}), "
             "so check its address and the network first"
             for status in self.statuses
-            for key, peer in (status.get("peers") or {}).items()
-            if peer.get("connection_error") and int(key) not in answering
+            for node, peer in status.peers.items()
+            if peer.connection_error and node not in answering
         }
         return list(failures.values())
 
@@ -421,21 +420,21 @@ class View:
         newest = self.newest()
         if newest is None:
             return []
-        voters, refused = set(newest["voters"]), self.refused()
+        voters, refused = set(newest.voters), self.refused()
         missing = sorted(voters - self.up())
         silent = {node: since for node in missing if (since := self._silence(node)) >= REPLACE_AFTER_S}
-        if newest["leader_id"] is None or self._lacks_majority():
+        if newest.leader_id is None or self._lacks_majority():
             return _without_majority(silent) if silent and 2 * len(silent) >= len(voters) else []
         # An alarm is among the verdict's reasons. The notice repeats it for older clients.
-        notices = (status.get("store_notice") for status in self.statuses if "store_alarm" not in status)
+        notices = (status.store_notice for status in self.statuses if status.store_alarm is None)
         found = [Advice(notice, ()) for notice in dict.fromkeys(notices) if notice]
         found += [Advice(f"warning: {text}", ()) for text in self.switch_blockers()]
         held_back = _differences.held_back(self.statuses)
         found += [Advice(text, ()) for text in held_back.values()]
         if _differences.known(newest) and not held_back:
-            found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))
+            found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest.addr),)))
         if _differences.replaced(self.statuses):
-            found.append(Advice(_differences.ACKNOWLEDGE_ADVICE, (f"raftify_cli acknowledge {newest['addr']}",)))
+            found.append(Advice(_differences.ACKNOWLEDGE_ADVICE, (f"raftify_cli acknowledge {newest.addr}",)))
         for node in missing:
             if node in refused:
                 reason = f"node {node} is refused. If its data is lost or too old"
@@ -450,7 +449,7 @@ class View:
                 )
             else:
                 continue
-            addr = newest["addr"]
+            addr = newest.addr
             commands = (
                 f"raftify_cli member replace {addr} {node} NEW-ID NEW-ADDR",
                 f"raftify_cli member remove {addr} {node}",
@@ -461,12 +460,10 @@ class View:
     def _silence(self, node: int) -> float:
         """Returns the seconds since any responding node last heard from the member. If none of them ever has,
         counts from when the first of them started."""
-        known = [(status, (status.get("peers") or {}).get(str(node))) for status in self.statuses]
-        heard = [peer["last_seen"] for _, peer in known if peer and peer.get("last_seen") is not None]
+        known = [(status, status.peers.get(node)) for status in self.statuses]
+        heard = [peer.last_seen for _, peer in known if peer and peer.last_seen is not None]
         # A node of an earlier release does not say how long it has been running.
-        return (
-            min(heard) if heard else max((status.get("uptime") or 0.0 for status, peer in known if peer), default=0.0)
-        )
+        return min(heard) if heard else max((status.uptime or 0.0 for status, peer in known if peer), default=0.0)
 
 
 def _without_majority(silent: Mapping[int, float]) -> list[Advice]:
@@ -484,7 +481,7 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
     begun: dict[str, float] = {}
     silent: set[str] = set()
 
-    async def ask(addr: str) -> dict[str, Any] | CliError:
+    async def ask(addr: str) -> NodeStatus | CliError:
         begun[addr] = time.monotonic()
         try:
             return await node_status(addr, timeout)
@@ -497,22 +494,22 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
             silent.add(addr)
         return failure
 
-    answers: dict[str, dict[str, Any] | CliError] = {}
+    answers: dict[str, NodeStatus | CliError] = {}
     todo = list(addrs)
     while todo:
         answers.update(zip(todo, await asyncio.gather(*map(ask, todo)), strict=True))
-        known = {answer["addr"] for answer in answers.values() if not isinstance(answer, CliError)} | answers.keys()
+        known = {answer.addr for answer in answers.values() if not isinstance(answer, CliError)} | answers.keys()
         named = {
-            peer["addr"]
+            peer.addr
             for answer in answers.values()
             if not isinstance(answer, CliError)
-            for peer in (answer.get("peers") or {}).values()
-            if peer.get("addr")
+            for peer in answer.peers.values()
+            if peer.addr
         }
         todo = sorted(named - known)
     view = View(answers)
     newest = view.newest()
-    if not silent or newest is None or newest["role"] != "leader":
+    if not silent or newest is None or not newest.is_leader:
         return view
     # The leader's answer is from before the silence. By now it may have heard from those nodes, which
     # then merely cannot be reached from here.
@@ -534,60 +531,61 @@ async def assess(addrs: Sequence[str], timeout: float, catch_up: float) -> View:
     seconds. A fixed target works under any load, and with nodes of earlier releases."""
     view = await look(addrs, timeout)
     latest, leader = view.members_only(), view.newest()
-    if leader is None or leader["role"] != "leader":
+    if leader is None or not leader.is_leader:
         return view
-    target, deadline = leader["last_index"], time.monotonic() + catch_up
+    target, deadline = leader.last_index, time.monotonic() + catch_up
     while behind := latest.short_of(target):
-        failed = {status["node_id"] for status in latest.statuses if status.get("error")}
+        failed = {status.node_id for status in latest.statuses if status.error}
         if behind.keys() <= failed or time.monotonic() >= deadline:
             break
         await asyncio.sleep(_POLL_INTERVAL_S)
         asked = [addr for addr, answer in latest.answers.items() if not isinstance(answer, CliError)]
         answers = await asyncio.gather(*(node_status(addr, timeout) for addr in asked), return_exceptions=True)
-        fresh = {addr: answer for addr, answer in zip(asked, answers, strict=True) if isinstance(answer, dict)}
+        fresh = {addr: answer for addr, answer in zip(asked, answers, strict=True) if isinstance(answer, NodeStatus)}
         latest = replace(latest, answers={**latest.answers, **fresh})
-        if (leader := latest.newest()) is not None and leader["role"] == "leader":
-            target = min(target, leader["last_index"])  # a new leader may have dropped uncommitted entries
+        if (leader := latest.newest()) is not None and leader.is_leader:
+            target = min(target, leader.last_index)  # a new leader may have dropped uncommitted entries
     return replace(view, behind=behind)
 
 
-def heard_since(first: dict[str, Any], again: dict[str, Any]) -> dict[str, Any]:
+def heard_since(first: NodeStatus, again: NodeStatus) -> NodeStatus:
     """Returns the first answer of a leader with the peers of its second one. The indexes stay as they were
     when the others answered: beside later ones, members that keep up would seem to lag."""
-    return {**first, "peers": again["peers"]} if again["role"] == "leader" else again
+    if not again.is_leader:
+        return again
+    return NodeStatus.from_raw({**first.raw, "peers": again.raw["peers"]})
 
 
 def status_table(view: View) -> _render.Fitted:
     """Returns the table of nodes. The reasons why a node has failed, or does not answer, are printed below
     it."""
-    keys = ("term", "last_index", "commit_index", "applied_index")
-    rows = rows_of(view, lambda status, lag: [*(status[key] for key in keys), lag])
+    rows = rows_of(view, lambda one, lag: [one.term, one.last_index, one.commit_index, one.applied_index, lag])
     columns = ("id", "addr", "role", "term", "last", "commit", "applied", "lag", "release")
     return _render.Fitted(columns, rows, spare=("last", "commit", "term", "applied"))
 
 
-def rows_of(view: View, facts: Callable[[dict[str, Any], int], list[object]]) -> list[list[object]]:
+def rows_of(view: View, facts: Callable[[NodeStatus, int], list[object]]) -> list[list[object]]:
     """Returns a row for each node: id, address, role, the five `facts`, and the release. `facts` gets the node's
     status and the number of entries that it is behind."""
     newest, ids = view.newest(), view.ids()
-    commit = newest["commit_index"] if newest else 0
+    commit = newest.commit_index if newest else 0
     rows: list[list[Any]] = []
     for addr, answer in view.answers.items():
         if isinstance(answer, CliError):
             unreachable = _render.styled("unreachable", style="red")
             rows.append([ids.get(addr), addr, unreachable, *[None] * 5, view.release_of(ids.get(addr))])
             continue
-        role = _render.styled("leader *", style="green bold") if answer["role"] == "leader" else answer["role"]
-        lag = max(0, commit - answer["applied_index"])
+        role = _render.styled("leader *", style="green bold") if answer.is_leader else answer.role
+        lag = max(0, commit - answer.applied_index)
         # Only releases that predate this field omit it from their own status.
-        rows.append([answer["node_id"], addr, role, *facts(answer, lag), answer.get("release", "older")])
+        rows.append([answer.node_id, addr, role, *facts(answer, lag), answer.release or "older"])
     return sorted(rows, key=lambda row: (row[0] is None, row[0] or 0))
 
 
 def headline(view: View) -> Text:
     """Returns the line above a table of nodes: the health, the leader and the counts."""
     healthy, summary, _ = view.verdict()
-    leader = (view.newest() or {}).get("leader_id")
+    leader = view.leader_id()
     leads = "" if leader is None else f"; node {leader} is the leader"
     text = f"{'healthy' if healthy else 'unhealthy'}: {summary.partition('; ')[0]}{leads}"
     return _render.styled(text, style="green" if healthy else "yellow")
@@ -600,8 +598,8 @@ def explained(view: View) -> Text:
     text = _render.styled("; ".join(notes), style="yellow")
     for reason in (*reasons, *view.hints()):
         text.append(f"\n{_render.printable(reason)}", style="default")
-    if (quota := (view.newest() or {}).get("quota")) and not (view.is_full() or (healthy and view.quota_warning())):
-        text.append(f"\n{quota_usage(quota['size'], quota['limit'], quota['enforced'])}", style="default")
+    if (quota := view.quota()) and not (view.is_full() or (healthy and view.quota_warning())):
+        text.append(f"\n{quota_usage(quota.size, quota.limit, quota.enforced)}", style="default")
     for reason, commands in view.advice():
         text.append(f"\n{_render.printable(reason)}{':' if commands else ''}", style="default")
         for command in commands:

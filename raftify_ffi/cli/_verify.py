@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from . import _cluster, _differences, _options, _render, _status
 from ._exit import CliError, ExitCode, InvalidUsage
+from ._node_status import NodeStatus
 from ._progress import Progress
 
 if TYPE_CHECKING:
@@ -21,11 +22,11 @@ _timeout_option = _options.timeout_with_help(
 )
 
 
-def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, dict[str, Any]]:
+def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, NodeStatus]:
     """Returns the members' statuses, and the one that describes the cluster best. Raises if there is no leader."""
     view = _status.view_of(addr, timeout)
     newest = view.member_status()
-    if newest["leader_id"] is None:
+    if newest.leader_id is None:
         raise CliError(f"nothing was done: {view.judge()[1]}", ExitCode.UNHEALTHY)
     return view, newest
 
@@ -43,7 +44,7 @@ def verify(addr: str, timeout: float, output: str) -> None:
     # The states may be equal only because the wrong one has replaced the others.
     for text in _differences.replaced(view.statuses):
         _render.line(f"warning: {text}", err=True)
-    if len(newest["voters"]) + len(newest["learners"]) == 1:
+    if len(newest.members) == 1:
         _render.say(output, "the cluster has one member, so there is nothing to compare", {"equal": True})
         return
     with Progress() as progress:
@@ -53,7 +54,7 @@ def verify(addr: str, timeout: float, output: str) -> None:
 
         result = _cluster.change(addr, timeout, lambda client: client.verify(on_progress=show))
     facts = dataclasses.asdict(result)
-    differences = [_differences.describe(one) for one in facts["differences"]]
+    differences = [_differences.describe(one) for one in result.differences]
     # A member leaves the pass after its first difference, which needs no second explanation.
     differing = {node for one in result.differences for group in one.groups for node in group}
     skipped = [
@@ -73,7 +74,7 @@ def verify(addr: str, timeout: float, output: str) -> None:
         if held_back:
             raise CliError(". ".join(held_back.values()), ExitCode.UNHEALTHY)
     if differences:
-        command = _differences.repair_command(newest["addr"])
+        command = _differences.repair_command(newest.addr)
         raise CliError(f"the members' states differ. {_differences.REPAIR_ADVICE}: {command}", ExitCode.UNHEALTHY)
     if skipped:
         raise CliError(f"{skipped[0]}; run verify again once it is available", ExitCode.UNHEALTHY)
@@ -94,12 +95,12 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     when it returns. Writes may pause during the repair. Ctrl-C stops the waiting, but not a repair that has started.
     """
     view, newest = _cluster_view(addr, timeout)
-    members = sorted((*newest["voters"], *newest["learners"]))
+    members = newest.members
     if source not in members:
         raise InvalidUsage(f"node {source} is not a member; --from must name one of {_differences.nodes(members)}")
     if members == [source]:
         raise InvalidUsage(f"node {source} is the only member, so there is nothing to repair")
-    source_addr = next((status["addr"] for status in view.statuses if status["node_id"] == source), None)
+    source_addr = next((status.addr for status in view.statuses if status.node_id == source), None)
     if source_addr is None:
         raise CliError(f"node {source} does not answer; start it, or choose another node", ExitCode.NO_CONNECTION)
     others = [node for node in members if node != source]
@@ -107,7 +108,7 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     if is_invalid:
         _render.line(f"warning: a new release has made the state of node {source} differ from the majority's", err=True)
     if not yes:
-        _confirm(view, source, others)
+        _confirm(newest, source, others)
     # A source that cannot take a snapshot would pause the whole cluster, so find that out first. One that is held
     # back takes none until the repair has begun.
     if not is_invalid:
@@ -122,8 +123,8 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     _report_repair(result, others, _status.view_of(source_addr, timeout), output)
 
 
-def _confirm(view: _status.View, source: int, others: list[int]) -> None:
-    for text in _differences.known(view.newest()) or ["no difference between the states is known"]:
+def _confirm(newest: NodeStatus, source: int, others: list[int]) -> None:
+    for text in _differences.known(newest) or ["no difference between the states is known"]:
         _render.line(text, err=True)
     _render.paragraph(
         f"This replaces the state of {_differences.nodes(others)} with that of node {source}. Each of them first "
@@ -134,8 +135,8 @@ def _confirm(view: _status.View, source: int, others: list[int]) -> None:
 
 
 def _report_repair(result: RepairStatus, others: list[int], view: _status.View, output: str) -> None:
-    repairs = {status["node_id"]: status.get("repair") or {} for status in view.statuses}
-    backups = {node: one["backup"] for node, one in repairs.items() if one.get("index") == result.index}
+    repairs = {status.node_id: status.repair for status in view.statuses if status.repair}
+    backups = {node: one.backup for node, one in repairs.items() if one.index == result.index}
     if output == "json":
         facts = {"index": result.index, "source": result.source, "waiting_for": result.waiting_for}
         _render.print_json({**facts, "backups": {node: backups.get(node) for node in others}})
@@ -162,16 +163,18 @@ def acknowledge(addr: str, timeout: float, output: str) -> None:
     view = _status.view_of(addr, timeout).members_only()
     view.member_status()  # raises unless a member has answered
     cleared = [
-        {"node_id": status["node_id"], **dataclasses.asdict(state)}
+        (status.node_id, state)
         for node_addr, status in view.answers.items()
         # Older releases report nothing, and would reject the request.
         if not isinstance(status, CliError) and _differences.replaced([status])
         for state in _cluster.change(node_addr, timeout, lambda client: client.acknowledge_replaced_states())
     ]
     if output == "json":
-        _render.print_json({"acknowledged": cleared})
+        _render.print_json(
+            {"acknowledged": [{"node_id": node, **dataclasses.asdict(state)} for node, state in cleared]}
+        )
     else:
-        lines = [f"acknowledged: {_differences.describe_replaced(state['node_id'], state)}" for state in cleared]
+        lines = [f"acknowledged: {_differences.describe_replaced(node, state)}" for node, state in cleared]
         for text in lines or ["there is nothing to acknowledge"]:
             _render.line(text)
     if silent := view.failures():

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from .._ffi.library import is_development_build
-from . import _cluster, _options, _render, _status
+from .._model.status import Versions
+from . import _cluster, _differences, _options, _render, _status
 from ._activation import ActivationWatch
 from ._exit import CliError
-from ._library_format import describe_format, format_of
+from ._library_format import describe_format, format_json
 
 if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
@@ -50,20 +51,20 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
     """
     view = _status.view_of(addr, timeout)
     newest = view.member_status()
-    versions = newest.get("versions") or {"in_force": 1, "since_index": 0, "known": {}}
-    snapshots = {status["node_id"]: status["snapshot_index"] for status in view.statuses}
-    in_force, since = versions["in_force"], versions["since_index"]
+    versions = newest.versions or Versions(in_force=1)
+    snapshots = {status.node_id: status.snapshot_index for status in view.statuses}
+    in_force, since = versions.in_force, versions.since_index
     members: list[dict[str, Any]] = [
-        {"id": node, "knows": versions["known"].get(str(node)), "snapshot_index": snapshots.get(node)}
-        for node in sorted((*newest["voters"], *newest["learners"]))
+        {"id": node, "knows": versions.known.get(node), "snapshot_index": snapshots.get(node)}
+        for node in newest.members
     ]
     # Members whose store could not go over to the version: it still is as it was before.
-    refused = sorted(status["node_id"] for status in view.statuses if (status.get("versions") or {}).get("refused"))
+    refused = sorted(status.node_id for status in view.statuses if status.versions and status.versions.refused)
     # A member applies older entries again until it has a snapshot from after the change.
     waiting = [one["id"] for one in members if (one["snapshot_index"] or 0) < since or one["id"] in refused]
     if _render.wants_json(output):
         told = {"version": in_force, "since_index": since, "members": members, "refused_by": refused}
-        _render.print_json({**told, "older_needed_by": waiting, "format": format_of(newest)})
+        _render.print_json({**told, "older_needed_by": waiting, "format": format_json(newest)})
         return
     console = _render.console()
     console.print(_render.styled(f"version {in_force} is active" + (f" since index {since}" if since else "")))
@@ -85,7 +86,7 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
             f"index {since}, keep a release that has them"
         )
     has_newer = any(max(one["knows"] or [0]) > in_force for one in members)
-    if has_newer and (newest.get("verification") or {}).get("differences"):
+    if has_newer and _differences.known(newest):
         console.print("no version is activated while the members' states differ; see `raftify_cli verify ADDR`")
     console.print(_render.styled(describe_format(newest)))
 

@@ -9,16 +9,18 @@ import time
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from rich.console import Group
 from rich.layout import Layout
 from rich.live import Live
 from rich.text import Text
 
+from .._model.status import Role
 from . import _render
 from ._cluster import connected, transfer_leader
 from ._exit import InvalidUsage
+from ._node_status import NodeStatus
 from ._status import View, explained, headline, look, rows_of
 from ._watch_keys import Keys
 
@@ -43,7 +45,7 @@ class History:
 
     def add(self, view: View, now: float, clock: str) -> None:
         """Records one poll of the cluster. `now` is a time in seconds, and `clock` is that time for display."""
-        indexes = {status["node_id"]: (status["commit_index"], status["applied_index"]) for status in view.statuses}
+        indexes = {status.node_id: (status.commit_index, status.applied_index) for status in view.statuses}
         (before, known), self._last = self._last, (now, indexes)
         span = max(now - before, 1e-9)
         self.applied = {
@@ -58,14 +60,14 @@ class History:
     def _changes(self, view: View) -> Iterator[str]:
         ids = view.ids()
         up = {ids[addr]: False for addr in view.failures() if addr in ids}
-        up.update({status["node_id"]: status["role"] != "stopped" for status in view.statuses})
+        up.update({status.node_id: status.role != Role.STOPPED for status in view.statuses})
         for node, answers in sorted(up.items()):
             if self._up.get(node, answers) != answers:
                 yield f"node {node} {'answers again' if answers else 'does not answer'}"
         self._up.update(up)
         if (newest := view.newest()) is None:
             return
-        leader = (newest["leader_id"], newest["term"])
+        leader = (newest.leader_id, newest.term)
         if self._leader is not None and leader != self._leader:
             lost = f"no leader in term {leader[1]}"
             yield lost if leader[0] is None else f"node {leader[0]} leads in term {leader[1]}"
@@ -75,10 +77,10 @@ class History:
 def frame(view: View, history: History, clock: str) -> Group:
     """Returns the screen."""
 
-    def facts(status: dict[str, Any], lag: int) -> list[object]:
-        rate = history.applied.get(status["node_id"])
+    def facts(status: NodeStatus, lag: int) -> list[object]:
+        rate = history.applied.get(status.node_id)
         shown = None if rate is None else f"{rate:,.0f}"
-        return [status["term"], status["applied_index"], shown, lag, status["snapshot_index"]]
+        return [status.term, status.applied_index, shown, lag, status.snapshot_index]
 
     columns = ("id", "addr", "role", "term", "applied", "/s", "lag", "snapshot", "release")
     committed = "" if history.committed is None else f", {history.committed:,.0f} entries committed per second"
@@ -108,7 +110,7 @@ async def look_later(addrs: Sequence[str], before: View, timeout: float, pause: 
     view = await look(list(dict.fromkeys([*addrs, *members])), timeout)
     # Members have had a whole interval to reach the index that the leader had before.
     earlier = before.newest()
-    behind = view.members_only().short_of(earlier["commit_index"]) if earlier and pause else {}
+    behind = view.members_only().short_of(earlier.commit_index) if earlier and pause else {}
     return replace(view, known=members, behind=behind)
 
 

@@ -71,11 +71,10 @@ class Keys:
 
     def _others(self) -> list[int]:
         """Returns the voters that could lead in place of the leader."""
-        leader = (self.view.newest() or {}).get("leader_id")
-        return sorted(self.view.up() - {leader})
+        return sorted(self.view.up() - {self.view.leader_id()})
 
     def _begin_choice(self) -> None:
-        leader = (self.view.newest() or {}).get("leader_id")
+        leader = self.view.leader_id()
         if leader is None:
             self._said = "cannot transfer leadership: there is no leader"
         elif not self._others():

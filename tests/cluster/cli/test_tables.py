@@ -6,7 +6,7 @@ import re
 from raftify_ffi import Raft
 from raftify_ffi.cli._shares import shares_table
 from support.harness import free_addrs, one_node, quick_config
-from support.running.cli_runner import answer, raftify_cli
+from support.running.cli_runner import answer, raftify_cli, status_of
 from support.state_machines.accounts import Accounts
 
 
@@ -40,7 +40,7 @@ def test_a_share_is_listed_unasked_only_if_it_is_nearly_full():
             {"resource": "memory", "name": name, "within": None, "limit": 100, "used": used}
             for name in ("state", "log_cache")
         ]
-        return [{"node_id": node_id, "shares": shares} for node_id in range(1, 10)]
+        return [status_of(node_id, shares=shares) for node_id in range(1, 10)]
 
     assert shares_table(statuses(50), only_full=True) is None
     assert shares_table(statuses(90), only_full=True).row_count == 9

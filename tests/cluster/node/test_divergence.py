@@ -12,7 +12,7 @@ import pytest
 
 from raftify_ffi import Applied, ApplyError, NodeDiverged, Raft, RaftError, StateDiverged
 from raftify_ffi._bridge import open_node
-from raftify_ffi.cli._status import View
+from raftify_ffi.cli._status import look
 from raftify_ffi.testing import RaftClusters
 from support.harness import nodes_in_one_loop, quick_config, wait_settled
 from support.polling import TIMEOUT
@@ -81,7 +81,7 @@ async def test_a_member_with_another_python_is_named_before_and_after_it_diverge
     while not (languages := leader.status.languages):
         await asyncio.sleep(0.02)
     assert f"node {wrong.id} runs Python 3.99" in languages and f"run {here}" in languages
-    assert View({leader.addr: leader.status.to_dict()}).mixture().startswith(languages)
+    assert (await look([leader.addr], TIMEOUT)).mixture().startswith(languages)
     wrong.store.raises = True
     assert f"{languages}: start all members with the same version" in str(await found_out(wrong.raft, [leader]))
 

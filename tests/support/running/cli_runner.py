@@ -20,6 +20,7 @@ from unittest.mock import patch
 
 from raftify_ffi import cli
 from raftify_ffi.cli._exit import CliError, ExitCode
+from raftify_ffi.cli._node_status import NodeStatus
 from support.running.processes import run_command
 
 #: The commands that need the main thread, because they install signal handlers.
@@ -110,9 +111,10 @@ def answer(done: subprocess.CompletedProcess[str]) -> Any:
     return json.loads(done.stdout)
 
 
-def status_of(node_id: int, **changes: Any) -> dict[str, Any]:
+def status_of(node_id: int, **changes: Any) -> NodeStatus:
+    """Returns the status of a member of a healthy cluster of three, with these changes to its JSON."""
     peers = {str(i): {"addr": f"n:{i}", "connected": True} for i in (1, 2, 3) if i != node_id}
-    return {
+    raw = {
         "node_id": node_id,
         "addr": f"n:{node_id}",
         "role": "leader" if node_id == 1 else "follower",
@@ -128,6 +130,7 @@ def status_of(node_id: int, **changes: Any) -> dict[str, Any]:
         "error": None,
         **changes,
     }
+    return NodeStatus.from_raw(raw)
 
 
 def unreachable(addr: str) -> CliError:

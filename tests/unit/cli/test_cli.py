@@ -20,6 +20,7 @@ from raftify_ffi.cli import _decode, _render, _watch
 from raftify_ffi.cli._app import app
 from raftify_ffi.cli._cluster import parse_addr, split_addrs
 from raftify_ffi.cli._exit import CliError, ExitCode, code_of
+from raftify_ffi.cli._node_status import NodeStatus
 from raftify_ffi.cli._status import View, heard_since, status_table
 from support.client.cli import DECODER
 from support.plugins.deadlines import growing_timeouts
@@ -238,7 +239,7 @@ INDEXES = ("last_index", "commit_index", "applied_index")
 def test_the_status_of_a_cluster_stays_readable_at_80_columns(capsys: pytest.CaptureFixture[str]) -> None:
     addrs = {1: "127.0.0.1:60061", 2: "127.0.0.1:60062", 3: "127.0.0.1:60063"}
     peers = {str(i): {"addr": addr, "connected": True} for i, addr in addrs.items()}
-    answers: dict[str, dict[str, Any] | CliError] = {
+    answers: dict[str, NodeStatus | CliError] = {
         addrs[1]: status_of(1, addr=addrs[1], peers=peers, **dict.fromkeys(INDEXES, 10**7)),
         addrs[2]: status_of(2, addr=addrs[2], peers=peers, role="stopped", error="the disk is full; make room"),
         addrs[3]: unreachable(addrs[3]),
@@ -280,7 +281,7 @@ def test_numbers_stay_whole_after_a_restore_where_columns_may_go(
 
 def test_members_that_keep_up_show_no_lag_because_the_leader_was_asked_again() -> None:
     first, again = status_of(1), status_of(1, peers=SILENT, **dict.fromkeys(INDEXES, 5000))
-    assert heard_since(first, again) == {**first, "peers": SILENT}
+    assert heard_since(first, again) == status_of(1, peers=SILENT)
     follower = status_of(1, role="follower", leader_id=2, term=3)
     assert heard_since(first, follower) == follower
 

@@ -37,6 +37,6 @@ def test_a_rolling_upgrade_is_healthy_although_states_are_not_compared() -> None
 
 
 def test_a_repair_that_cannot_finish_is_unhealthy() -> None:
-    healthy, reason = view(repair={"index": 7, "error": "the disk is full"}).judge()
+    healthy, reason = view(repair={"index": 7, "source": 2, "error": "the disk is full"}).judge()
     assert not healthy
     assert reason.endswith("node 1 cannot finish the repair: the disk is full")

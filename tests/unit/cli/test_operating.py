@@ -101,8 +101,9 @@ def test_a_voter_that_stays_away_comes_with_the_commands_that_replace_and_remove
     assert "raftify_cli member replace n:1 3 NEW-ID NEW-ADDR" in text and "raftify_cli member remove n:1 3" in text
     assert advice(None) == advice(None, uptime=30.0) == [], "nodes that were just started know nothing of the others"
     assert advice(None, uptime=1500.0) == [text]
-    wiped = status_of(1, peers=seen(_2=0.1, _3=30.0))
-    wiped["peers"]["3"]["refused"] = "node 3 is recorded with a different directory"
+    peers = seen(_2=0.1, _3=30.0)
+    peers["3"]["refused"] = "node 3 is recorded with a different directory"
+    wiped = status_of(1, peers=peers)
     (refused,) = map(str, View({"n:1": wiped, "n:3": unreachable("n:3")}).advice())
     assert refused.startswith("node 3 is refused") and refused.endswith(text.partition(": ")[2])
     useless = {
@@ -118,7 +119,7 @@ def test_a_voter_that_stays_away_comes_with_the_commands_that_replace_and_remove
     (without,) = map(str, View({"n:1": lost}).advice())
     assert without.startswith("nodes 2, 3 have been unreachable for 25 minutes. Start enough of them for a majority")
     assert without.endswith("raftify_cli recover --help"), "without a majority, no member can be replaced"
-    lost["peers"]["2"]["last_seen"] = lost["peers"]["3"]["last_seen"] = 30.0
+    lost = status_of(1, role="candidate", leader_id=None, peers=seen(_2=30.0, _3=30.0))
     assert View({"n:1": lost}).advice() == [], "nobody should begin anew after half a minute"
 
 
@@ -129,7 +130,7 @@ def test_a_healthy_cluster_says_whose_program_holds_a_version_up_and_whose_langu
     answers = {"n:1": leader, "n:2": status_of(2), "n:3": status_of(3)}
     healthy, why = View(answers).judge()
     assert healthy and f"version 2 is waiting for the new application on node 3; {languages}, which may" in why
-    leader.update(versions={"in_force": 2, "since_index": 5, "known": known}, languages=None)
+    answers["n:1"] = status_of(1, versions={"in_force": 2, "since_index": 5, "known": known}, languages=None)
     assert View(answers).judge() == (True, "3/3 voters up, tolerates 1 failure; leader 1, term 2")
 
 

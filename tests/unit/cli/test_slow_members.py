@@ -17,7 +17,7 @@ def test_health_names_a_slow_member_once_and_passes() -> None:
 
 
 def test_the_status_and_the_metrics_name_a_slow_member() -> None:
-    status = Status.from_json(json.dumps(status_of(1, slow_members=SLOW, peers={})))
+    status = Status.from_json(json.dumps(status_of(1, slow_members=SLOW, peers={}).raw))
     assert status.slow_members == (SlowMember(2, "disk", 0.2),)
     assert status.to_dict()["slow_members"] == SLOW
     assert 'raftify_slow_member_delay_seconds{node_id="1",member="2",cause="disk"} 0.2\n' in metrics_of(status)

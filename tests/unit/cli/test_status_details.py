@@ -1,4 +1,4 @@
-"""The releases and the certificate warnings in `status` and `health`."""
+"""The releases, unknown fields and certificate warnings in `status` and `health`."""
 
 from __future__ import annotations
 
@@ -14,11 +14,21 @@ DAY = 86_400
 
 
 def test_the_table_shows_the_release_of_every_member(capsys: pytest.CaptureFixture[str]) -> None:
-    leader = status_of(1, release="0.3.0")
-    leader["peers"]["3"]["release"] = "0.2.0"
+    leader = status_of(1, release="0.3.0", peers={"2": {"addr": "n:2"}, "3": {"addr": "n:3", "release": "0.2.0"}})
     _render.console().print(status_table(View({"n:1": leader, "n:2": status_of(2), "n:3": unreachable("n:3")})))
     rows = [line.split() for line in capsys.readouterr().out.splitlines() if " n:" in line]
     assert [(row[0], row[-1]) for row in rows] == [("1", "0.3.0"), ("2", "older"), ("3", "0.2.0")]
+
+
+def test_the_unknown_fields_and_roles_of_a_newer_release_are_passed_on(capsys: pytest.CaptureFixture[str]) -> None:
+    peers = {"1": {"addr": "n:1", "connected": True, "zone": "a"}}
+    newer = status_of(4, role="witness", peers=peers, zone="b", disk={"state": "ok", "room": 1, "inodes": 2})
+    view = View({"n:1": status_of(1), "n:2": status_of(2), "n:3": status_of(3), "n:4": newer})
+
+    _render.console().print(status_table(view))
+    assert "witness" in capsys.readouterr().out
+    assert view.judge()[0]
+    assert (newer.raw["zone"], newer.raw["peers"]) == ("b", peers)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,57 @@
+"""Asks one node for its status."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from .._errors import ConnectionFailed, NoLeader, RaftTimeout, TlsError
+from .._model.status import Status
+from ._cluster import CONNECTION_LIMIT_ADVICE, connected
+from ._exit import CliError, ExitCode
+
+
+@dataclass(frozen=True, repr=False)
+class NodeStatus(Status):
+    """A `Status` with the fields that only the CLI reads. The node may run an older or a newer release."""
+
+    #: A value of `Role`, or a role that only a newer release has.
+    role: str  # type: ignore[assignment]
+    #: By how many seconds the log's time is ahead of the node's clock. None if the difference is small.
+    log_time_ahead: int | None = None
+    #: None unless an SQL cluster has yet to switch to pages.
+    switch_check_index: int | None = None
+    #: Set while the node is held back because its state is invalid.
+    canary: dict[str, Any] | None = None
+    #: The status as the node sent it, including unknown fields. It is only for output.
+    raw: dict[str, Any] = field(default_factory=dict)
+
+    @classmethod
+    def from_raw(cls, raw: dict[str, Any]) -> NodeStatus:
+        return msgspec.convert({**raw, "raw": raw}, cls, str_keys=True)
+
+    @property
+    def members(self) -> list[int]:
+        """The ids of the voters and the learners, in order."""
+        return sorted((*self.voters, *self.learners))
+
+
+async def node_status(addr: str, timeout: float) -> NodeStatus:
+    async with connected([addr], timeout) as client:
+        try:
+            text = await client.debug_node(timeout=timeout)
+        except TlsError:
+            raise
+        except (ConnectionFailed, NoLeader, RaftTimeout) as error:  # one class for each moment at which time is up
+            if CONNECTION_LIMIT_ADVICE in str(error):
+                reason = str(error).rpartition(f"{addr}: ")[2]
+                raise CliError(f"{addr}: {reason}", ExitCode.NO_CONNECTION) from error
+            raise CliError(
+                f"{addr}: the connection was accepted, but no node answered within {timeout:g} s; check whether the "
+                "node is hung, or whether another service uses this port",
+                ExitCode.NO_CONNECTION,
+            ) from error
+        return NodeStatus.from_raw(json.loads(text))
