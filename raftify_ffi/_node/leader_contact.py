@@ -32,7 +32,7 @@ class LeaderContact:
             case LeaderChanged(leader_id=leader_id):
                 self._follow(leader_id)
             case MemberReachable() | MembersChanged():
-                # A member has measured nothing while it was away, and it may be the next leader.
+                # A member measures no time while it is unreachable, and it may be the next leader.
                 self.unreported.request_reports()
 
     def _follow(self, leader_id: int | None) -> None:

@@ -27,5 +27,5 @@ class IndexGap(NamedTuple):
 
 
 def merged(gaps: Iterable[IndexGap]) -> tuple[IndexGap, ...]:
-    """Returns the gaps in order. Of those that follow the same command, it keeps the longest."""
+    """Returns the gaps in order. If several follow the same command, only the longest is kept."""
     return tuple({gap.after: gap for gap in sorted(gaps)}.values())

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-#: It exceeds the objects that a step holds at once. It is unusual, so that an application's own threshold differs from it.
+#: More than the objects that a step holds. The unusual value distinguishes it from an application's threshold.
 _PAUSE_THRESHOLD: Final = 200_003
 
 

@@ -160,7 +160,7 @@ class _Guard:
                 self._kill()
                 return 128 + signal.SIGKILL
 
-        # A program that ends by itself may have started a daemon. An interrupted one has left its steps behind.
+        # After a normal exit, any remaining process may be a daemon. After an interruption, it is an unfinished step.
         if code < 0 or (code > 0 and self._exit_signals):
             self._stop_steps()
         return code if code >= 0 else 128 - code

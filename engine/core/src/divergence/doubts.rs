@@ -1,4 +1,4 @@
-//! Tracks this node's doubtful rejections: those that its process may have caused instead of the command, as with a
+//! Tracks this node's doubtful rejections. Their cause may be the process instead of the command, as with a
 //! closed connection (S17, divergence).
 //!
 //! ```text
@@ -7,7 +7,7 @@
 //!        └─► undecided   other code applied it, or the time is up       the caller gets an unknown outcome
 //! ```
 //!
-//! An open doubt is left out of the comparison of outcomes, so it outvotes nobody. No snapshot includes it, so a restart
+//! An open doubt is left out of the comparison of outcomes, so it outvotes no node. No snapshot includes it, so a restart
 //! applies the command again. The members ask each other in their reports, because the leader may be the one that stops.
 
 use std::collections::{BTreeSet, VecDeque};

@@ -114,7 +114,7 @@ fn outlook(local: &Local, consensus: &Consensus, peers: &PeerTable, change: &Cha
     Outlook::Unreachable
 }
 
-/// Returns true if the working voters are a majority, and false if those that are connecting could complete one.
+/// Returns true if the working voters are a majority, and false if the connecting voters could complete one.
 fn is_majority(voters: &[(NodeId, Outlook)]) -> Result<bool> {
     let count = |wanted: Outlook| voters.iter().filter(|(_, outlook)| *outlook == wanted).count();
     let working = count(Outlook::Working);

@@ -42,7 +42,7 @@ fn wait(core: &mut Core, speaking: &[NodeId]) {
     }
 }
 
-/// Returns node 1 as the leader of this many voters. Those that are not down run at their recorded addresses.
+/// Returns node 1 as the leader of this many voters. Voters that are not `down` run at their recorded addresses.
 fn cluster(voters: NodeId, down: &[NodeId]) -> Core {
     let mut core = leader(voters, true);
     for id in 2..=voters {

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  a new start ──probe──► another start of the same directory answers ──► refused from now on
-//!                     └─► this start, another node or nobody answers ──► admitted
+//!                     └─► this start or another node answers, or none does ──► admitted
 //! ```
 //!
 //! The probe begins after the handshake has arrived. So if another start answers it, either both processes run, or

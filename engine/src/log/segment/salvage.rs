@@ -126,7 +126,7 @@ impl ChainEnd {
         Ok(header.is_some_and(|header| begins_as_successor(header, &self.end.last, self.end.crc)))
     }
 
-    /// Whether this segment goes on after the end of the chain, and has not been reused.
+    /// Whether this segment continues past the end of the chain, and has not been reused.
     fn has_later_frame(&self) -> Result<bool> {
         let last = &self.end.last;
         let mut walk = Walk::new(&self.file);
