@@ -172,6 +172,8 @@ class View:
 
     def release_of(self, node: int | None) -> str | None:
         """Returns the release that the other members last saw on a node."""
+        if node is None:
+            return None
         peers = (status.peers[node] for status in self.statuses if node in status.peers)
         return next((peer.release for peer in peers if peer.release), None)
 
