@@ -17,8 +17,7 @@ from cluster import DATA, HERE, START_TIMEOUT, Node, Server, cpu_seconds, free_p
 from turns import Row, Side, table, take_turns
 
 from raftify_ffi import connect_blocking
-
-from .links import DelayedLinks
+from support.infrastructure.delayed_links import DelayedLinks
 
 FOLDER = HERE / "kit"
 

@@ -18,8 +18,7 @@ from cluster import DATA
 
 from raftify_ffi import Config, Raft, RaftConfig, RaftServiceClient, command, dbapi, kit, query
 from raftify_ffi.testing import free_ports
-
-from .links import DelayedLinks
+from support.infrastructure.delayed_links import DelayedLinks
 
 TIMEOUT_S = 60.0
 WRITERS = 16

@@ -8,9 +8,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 
-from kit.links import DelayedLinks
-
 from raftify_ffi.testing import free_ports
+from support.infrastructure.delayed_links import DelayedLinks
 
 from ..services import Service
 
