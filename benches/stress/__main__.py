@@ -1,7 +1,7 @@
 """`make bench-stress`: figures beside their goals.
 
 make bench-stress BENCH="[--full] [half_load] [failover] [restart] [catching_up] [starting] [idle] [many] [clients] [snapshots] [digests]"
-make bench-stress BENCH="[--cases PATTERNS] [--secs N] [--jobs N] overload|slow_leader"
+make bench-stress BENCH="[--cases PATTERNS] [--secs N] [--jobs N] overload|slow_leader|healthy"
 make bench-stress BENCH="[--election-timeout SECONDS] [--kills N] silent_leader"
 """
 
@@ -22,6 +22,7 @@ from . import (
     digests,
     failover,
     half_load,
+    healthy,
     idle,
     many,
     overload,
@@ -48,6 +49,7 @@ SCENARIOS: dict[str, Callable[..., None]] = {
     "overload": overload.run,
     "slow_leader": slow_leader.run,
     "silent_leader": silent_leader.run,
+    "healthy": healthy.run,
 }
 
 
@@ -61,10 +63,12 @@ def main() -> int:
         help="of each cluster in `failover` and `silent_leader`; by default 5, or 100 with --full",
     )
     parser.add_argument("--election-timeout", type=float, default=0.2, help="in `silent_leader`; by default 0.2 s")
-    cases = parser.add_argument_group("options of `overload` and `slow_leader`")
+    cases = parser.add_argument_group("options of `overload`, `slow_leader` and `healthy`")
     cases.add_argument("--cases", type=lambda text: text.split(","), help="names or patterns, such as 'sql-*,etcd-*'")
     cases.add_argument("--secs", type=positive, help="of each case's measurement")
-    cases.add_argument("--jobs", type=positive, default=1, help="how many cases run at the same time")
+    cases.add_argument(
+        "--jobs", type=positive, help="how many cases run at the same time; by default 1, or 2 in `healthy`"
+    )
     args = parser.parse_args()
     if unknown := set(args.scenarios) - set(SCENARIOS):
         parser.error(f"there is no scenario {', '.join(sorted(unknown))}")
@@ -75,6 +79,7 @@ def main() -> int:
         "failover": partial(failover.run, kills=args.kills),
         "overload": partial(overload.run, options=options),
         "slow_leader": partial(slow_leader.run, options=options),
+        "healthy": partial(healthy.run, options=options),
         "silent_leader": partial(
             silent_leader.run, options=options, election_timeout=args.election_timeout, stops=args.kills
         ),

@@ -23,7 +23,7 @@ class Options:
 
     patterns: list[str] | None = None
     seconds: int | None = None
-    jobs: int = 1
+    jobs: int | None = None
 
 
 @dataclass(frozen=True)
@@ -64,7 +64,7 @@ def run_cases(report: Report, cases: dict[str, Case], default: list[str], option
         subprocess.run(make("peers", "clients"), check=True)
 
     broken = []
-    pool = ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn"))
+    pool = ProcessPoolExecutor(options.jobs or 1, multiprocessing.get_context("spawn"))
     try:
         results = {name: pool.submit(cases[name], name) for name in names}
         for name, result in results.items():

@@ -165,9 +165,9 @@ def test_orders_are_stored_and_queried_beside_other_libraries(tmp_path: Path) ->
     assert not any(tmp_path.iterdir())
 
 
-def stress_figures(arguments: list[str], data: Path) -> dict[tuple[str, str], float]:
+def stress_figures(arguments: list[str], data: Path, **environment: str) -> dict[tuple[str, str], float]:
     """Returns the values of a stress run, by case and figure."""
-    done = run(["-m", "stress", *arguments], data)
+    done = run(["-m", "stress", *arguments], data, **environment)
     assert done.returncode == 0, done.stdout + done.stderr
     assert not any(data.iterdir())
     rows = [line.strip("| ").split(" | ") for line in done.stdout.splitlines()[2:]]
@@ -190,6 +190,13 @@ def test_each_fault_of_a_slow_leader_is_measured(tmp_path: Path) -> None:
     for case in cases:
         assert figures[case, "before the fault"] > 0
         assert (case, "writes kept after 10 s") in figures
+
+
+def test_healthy_clusters_are_compared_with_another_build(tmp_path: Path) -> None:
+    arguments = ["healthy", "--secs", "1", "--cases", "0ms-plain,80ms-bursts"]
+    figures = stress_figures(arguments, tmp_path, BENCH_OLDER_PYTHON=sys.executable)
+    assert figures["0ms-plain", "sequential writes, of the older build's"] > 0
+    assert figures["80ms-bursts", "the same without a second round trip"] > 0
 
 
 def test_the_pause_of_a_silent_leader_is_measured(tmp_path: Path) -> None:
