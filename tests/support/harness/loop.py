@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import socket
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -51,6 +53,29 @@ class LoopNode(Node[S]):
         if self.is_running:
             await self.kill(settle=False)
         await self.start(settle=settle)
+
+    async def reset_connections(self) -> None:
+        """Closes the node's connections to peers and clients, which may reconnect. Bytes in flight are lost."""
+        await self._cluster._links.drop(self.id)
+
+    @asynccontextmanager
+    async def refusing_new_connections(self) -> AsyncIterator[None]:
+        """Keeps the open connections. So a new client has to reach this node through another one."""
+        links = self._cluster._links
+
+        async def stop_listening() -> None:
+            links._servers.pop(self.id).close()
+
+        async def listen(address: tuple[str, int]) -> None:
+            links._sockets[self.id] = socket.create_server(address)
+            await links._listen(self.id)
+
+        address = links._sockets[self.id].getsockname()
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(stop_listening(), links._loop))
+        try:
+            yield
+        finally:
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(listen(address), links._loop))
 
 
 class LoopCluster(Cluster[S]):
