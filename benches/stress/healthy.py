@@ -56,7 +56,7 @@ class Comparison:
             figures += self._ratios(this, older[0])
         return [
             *figures,
-            Figure("writes that failed as overloaded", len(this.overloaded), below=0),
+            Figure("rejected writes", len(this.rejected), below=0),
             Figure("other failures", len(this.other_errors), below=0),
             Figure("health checks that reported overload", len(this.overload_reports), below=0),
             Figure("elections", this.elections, below=self.cell.allowed_elections),

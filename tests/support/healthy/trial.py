@@ -27,8 +27,9 @@ from support.running.processes import Process
 from .cells import Cell, Condition
 
 SNAPSHOT_ROWS = 20_000
-#: A replay takes twice the default deadline.
-HISTORY_COMMANDS, HISTORY_COST_S = 1000, 0.01
+#: A replay takes twice the default deadline. Like that of a long log, it has several batches.
+HISTORY_COMMANDS, HISTORY_COST_S, HISTORY_COMMAND_BYTES = 2500, 0.004, 1000
+BATCH_BYTES = 200_000
 HEALTH_INTERVAL_S = 1
 #: How long `health` waits for replies, and for members to catch up.
 HEALTH_TIMEOUT_S = 1
@@ -52,8 +53,9 @@ class Observations:
     seconds: float
     #: The number of acknowledged writes, by kind.
     succeeded: dict[str, int]
-    #: The messages of the writes that failed.
-    overloaded: list[str]
+    #: The messages of the writes that failed as overloaded, or were kept out of the log until their deadline.
+    rejected: list[str]
+    #: Those of the other failures.
     other_errors: list[str]
     #: The durations of single writes, and of bursts, after idle time.
     single_seconds: list[float]
@@ -92,6 +94,7 @@ class _Trial:
     def _launch(self, node: ProcessNode) -> Launch:
         # Without a final snapshot, a node replays its log at the next start.
         settings = {**self._build.settings, "shutdown_snapshot_timeout": 0}
+        settings["raft"] = {**settings.get("raft", {}), "max_committed_size_per_ready": BATCH_BYTES}
         if self._cell.round_trip_ms:
             settings["listen_addr"] = f"127.0.0.1:{self._listen_ports[node.id]}"
         arguments = [str(node.id), json.dumps(self._cluster.addrs), json.dumps(settings)]
@@ -125,7 +128,8 @@ class _Trial:
             if self._has(Condition.SNAPSHOTS):
                 await calls.call(Work.fill, SNAPSHOT_ROWS)
             if self._has(Condition.FOLLOWER_RESTARTS) or self._has(Condition.LEADER_RESTART):
-                await asyncio.gather(*(calls.call(Work.history, HISTORY_COST_S) for _ in range(HISTORY_COMMANDS)))
+                arguments = HISTORY_COST_S, bytes(HISTORY_COMMAND_BYTES)
+                await asyncio.gather(*(calls.call(Work.history, *arguments) for _ in range(HISTORY_COMMANDS)))
 
     # ---- the measurement ----
 

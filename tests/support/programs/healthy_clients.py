@@ -16,7 +16,7 @@ from time import monotonic
 
 from healthy_node import Work
 
-from raftify_ffi import Overloaded, RaftError, RaftServiceClient
+from raftify_ffi import Overloaded, RaftError, RaftServiceClient, RaftTimeout
 
 SETUP_TIMEOUT_S = 120
 STEADY_RATE = 100
@@ -39,7 +39,7 @@ class Clients:
         #: The number of acknowledged writes with the default deadline, by kind.
         self.succeeded: Counter[str] = Counter()
         #: The messages of the others.
-        self.overloaded: list[str] = []
+        self.rejected: list[str] = []
         self.other_errors: list[str] = []
         self.single_seconds: list[float] = []
         self.burst_seconds: list[float] = []
@@ -47,10 +47,10 @@ class Clients:
     async def _write(self, client: RaftServiceClient, kind: str, cost: float = 0.0) -> None:
         try:
             await client.call(Work.write, cost)
-        except Overloaded as error:
-            self.overloaded.append(str(error))
         except RaftError as error:
-            self.other_errors.append(str(error))
+            was_held = isinstance(error, RaftTimeout) and error.committed is False
+            errors = self.rejected if was_held or isinstance(error, Overloaded) else self.other_errors
+            errors.append(str(error))
         else:
             self.succeeded[kind] += 1
 
@@ -122,7 +122,7 @@ async def write_until_told(addrs: list[str], conditions: list[str]) -> None:
     report = {
         "seconds": seconds,
         "succeeded": clients.succeeded,
-        "overloaded": clients.overloaded,
+        "rejected": clients.rejected,
         "other_errors": clients.other_errors,
         "single_seconds": clients.single_seconds,
         "burst_seconds": clients.burst_seconds,

@@ -40,7 +40,7 @@ class Work(Replicated):
         self.writes += 1
 
     @command
-    def history(self, cost: float) -> None:
+    def history(self, cost: float, padding: bytes) -> None:
         """Is costly only in a replay, so that a long log takes little time to write."""
         if os.path.exists(REPLAY_FILE):
             time.sleep(cost)

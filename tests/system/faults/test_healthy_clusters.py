@@ -12,7 +12,9 @@ from support.healthy.trial import Build, run_cell
 from support.running.child_environment import environment
 
 #: Long enough for a waiting call to reach its deadline, and for a slow leader to hand over.
-SECONDS = 10
+GATE_SECONDS = 8
+#: Also covers the end of a replay.
+DEEP_SECONDS = 11
 IN_GATE = ["0ms-busy-followers", "80ms-job"]
 #: The profile, with the product's patience for a slow application.
 SETTINGS = process_settings(request_timeout=5, hung_program=3)
@@ -22,11 +24,12 @@ SETTINGS = process_settings(request_timeout=5, hung_program=3)
     "cell", [pytest.param(cell, id=cell.name, marks=() if cell.name in IN_GATE else pytest.mark.deep) for cell in CELLS]
 )
 def test_a_healthy_cluster_is_not_overloaded_and_keeps_its_leader(tmp_path: Path, cell: Cell) -> None:
-    seen = run_cell(cell, Build(environment=environment(), settings=SETTINGS), tmp_path, SECONDS)
+    seconds = GATE_SECONDS if cell.name in IN_GATE else DEEP_SECONDS
+    seen = run_cell(cell, Build(environment=environment(), settings=SETTINGS), tmp_path, seconds)
 
     problems = []
-    if seen.overloaded:
-        problems.append(f"{len(seen.overloaded)} writes failed as overloaded: {seen.overloaded[0]}")
+    if seen.rejected:
+        problems.append(f"{len(seen.rejected)} writes were rejected: {seen.rejected[0]}")
     if seen.overload_reports:
         problems.append(f"health reported overload {len(seen.overload_reports)} times: {seen.overload_reports[0]}")
     if seen.elections > cell.allowed_elections:
