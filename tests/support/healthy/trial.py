@@ -55,7 +55,7 @@ class Observations:
     succeeded: dict[str, int]
     #: The messages of the writes that failed as overloaded, or were kept out of the log until their deadline.
     rejected: list[str]
-    #: Those of the other failures.
+    #: The messages of all other failures.
     other_errors: list[str]
     #: The durations of single writes, and of bursts, after idle time.
     single_seconds: list[float]
