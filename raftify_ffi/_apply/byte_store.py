@@ -9,7 +9,7 @@ from typing import Any
 
 from .._errors import InvalidConfig
 from .._model.prepare import PREPARE_FORMAT
-from .._model.store_interface import Apply, Batch, Digests, Quota, Store
+from .._model.store_interface import Apply, Batch, Digests, Quota, Store, StoreFacts
 from .._util import introspect
 from .._util.threads import in_thread
 from .faults import classify
@@ -54,8 +54,10 @@ class ByteStore(Store, Digests, Quota):
                 ".snapshot must not be a generator function, because it would read the state while commands change "
                 "it; copy the state first, and return an iterator over the copy",
             )
-        self.supported_versions = _versions_of(store)
-        self.activates_versions = getattr(store, "activates_versions", False) is True
+        self.facts = StoreFacts(
+            supported_versions=_versions_of(store),
+            activates_versions=getattr(store, "activates_versions", False) is True,
+        )
         self._query = _query_of(store)
         self.answers_queries = self._query is not None
         if (digest := _digest_of(store)) is not None:

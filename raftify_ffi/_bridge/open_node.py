@@ -93,7 +93,7 @@ class Opening:
             "store_kind": store.kind,
             "format": store.format,
             "prepare": prepare if store.format >= PREPARE_FORMAT else "never",
-            "renewal_prefixes": ",".join(prefix.hex() for prefix in store.renewal_prefixes),
+            "renewal_prefixes": ",".join(prefix.hex() for prefix in store.facts.renewal_prefixes),
             "reserved_prefix": store.reserved_prefix.hex(),
         }
         settings.setdefault("max_buffer_bytes", plan.buffers_for(settings))

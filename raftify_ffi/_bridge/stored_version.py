@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from .._errors import StorageError
 from .._ffi.offline import inspect
-from .._model.store_interface import Store
+from .._model.store_interface import Store, StoreFacts
 
 
 class StoredVersion(NamedTuple):
@@ -27,7 +27,7 @@ def stored_version(store: Store, directory: str) -> StoredVersion:
         return StoredVersion()  # the directory is new, or the node reports what is wrong with it
 
     stored = report["version_hash"]
-    number = next((version for version, hashes in store.possible_hashes.items() if stored in hashes), None)
+    number = next((version for version, hashes in store.facts.possible_hashes.items() if stored in hashes), None)
     if int(stored, 16) == 0:
         number = 1  # a cluster records no hash until its version changes
     return StoredVersion(number, stored, (report["snapshot"] or {}).get("index", 0))
@@ -35,33 +35,34 @@ def stored_version(store: Store, directory: str) -> StoredVersion:
 
 def version_settings(store: Store, directory: str) -> dict[str, object]:
     """Returns the settings for versions and library formats. Blocks on disk I/O."""
-    is_ambiguous = any(len(hashes) > 1 for hashes in store.possible_hashes.values())
-    needs_directory = is_ambiguous or store.activation_formats or store.obstacles
+    facts = store.facts
+    is_ambiguous = any(len(hashes) > 1 for hashes in facts.possible_hashes.values())
+    needs_directory = is_ambiguous or facts.activation_formats or facts.obstacles
     stored = stored_version(store, directory) if needs_directory else StoredVersion()
-    settings: dict[str, object] = {"activate_format": store.activates_format}
+    settings: dict[str, object] = {"activate_format": facts.activates_format}
 
     # A cluster cannot roll back past its format, so a node requests the oldest one that it needs.
-    pending = [store.joining_format]
+    pending = [facts.joining_format]
     if stored.number is not None:
-        pending = [format for version, format in store.activation_formats.items() if version > stored.number]
-    if (requested := max([store.requested_format or store.format, *pending])) < store.format:
+        pending = [format for version, format in facts.activation_formats.items() if version > stored.number]
+    if (requested := max([facts.requested_format or store.format, *pending])) < store.format:
         settings["requested_format"] = requested
 
-    if store.supported_versions:
-        active = stored.number or store.supported_versions[-1][0] - 1
-        is_blocked = any(version > active for version in store.obstacles)
-        is_automatic = store.activates_versions and not is_blocked
-        settings["versions"] = ",".join(_announced(store, stored, *one) for one in store.supported_versions)
+    if facts.supported_versions:
+        active = stored.number or facts.supported_versions[-1][0] - 1
+        is_blocked = any(version > active for version in facts.obstacles)
+        is_automatic = facts.activates_versions and not is_blocked
+        settings["versions"] = ",".join(_announced(facts, stored, *one) for one in facts.supported_versions)
         settings["activate_versions"] = is_automatic
         if is_automatic and stored.number is not None and pending:
             settings["activate_format"] = True  # otherwise the version could get ahead of its format
     return settings
 
 
-def _announced(store: Store, stored: StoredVersion, number: int, hash: str) -> str:
+def _announced(facts: StoreFacts, stored: StoredVersion, number: int, hash: str) -> str:
     """An older version whose hash is uncertain is announced without one. The head of its state is still checked."""
-    if len(possible := store.possible_hashes.get(number, ())) > 1:
-        is_older = number < max(store.possible_hashes)
+    if len(possible := facts.possible_hashes.get(number, ())) > 1:
+        is_older = number < max(facts.possible_hashes)
         is_mismatch = bool(stored.hash) and stored.number is None
         if stored.hash in possible:
             hash = stored.hash

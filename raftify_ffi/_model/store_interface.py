@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
 from .digests import StateDigest
@@ -167,36 +167,45 @@ class SwitchRequest(NamedTuple):
     members: Sequence[int]
 
 
+@dataclass(frozen=True, kw_only=True)
+class StoreFacts:
+    """What a store's code supports and requests. It never changes, and the node tells the engine at startup."""
+
+    #: The versions that the store can apply, oldest first, each with a hash of its definition or an empty string.
+    supported_versions: tuple[tuple[int, str], ...] = ()
+    #: Every hash that a cluster may have recorded for each of these versions.
+    possible_hashes: Mapping[int, frozenset[str]] = field(default_factory=dict)
+    #: The versions that must not be activated, each with the reason.
+    obstacles: Mapping[int, str] = field(default_factory=dict)
+    #: Whether the next version is activated as soon as every member supports it.
+    activates_versions: bool = False
+
+    #: The newest library format that the store wants activated, if that is older than `Store.format`.
+    requested_format: int | None = None
+    #: The format that the activation of a version needs. A node requests it only until that version is active.
+    activation_formats: Mapping[int, int] = field(default_factory=dict)
+    #: The format that a node requests instead if it cannot tell which version is active.
+    joining_format: int = 1
+    #: Whether the node may raise the format of an existing cluster from the start. If not, the store turns on the
+    #: setting `activate_format` once it has recognised the log as its own.
+    activates_format: bool = True
+
+    #: Commands that start with one of these renew leases, so an overloaded leader logs them first.
+    renewal_prefixes: tuple[bytes, ...] = ()
+
+
 class Store(ABC):
     """The state of one node."""
 
     #: What the store is (`store_kind.py`). It must match the node's directory and the other members.
     kind: str = BYTE_STORE
-    #: The versions that the store can apply, oldest first, each with a hash of its definition or an empty string.
-    supported_versions: tuple[tuple[int, str], ...] = ()
-    #: Every hash that a cluster may have recorded for each of these versions.
-    possible_hashes: Mapping[int, frozenset[str]] = MappingProxyType({})
-    #: The versions that must not be activated, each with the reason.
-    obstacles: Mapping[int, str] = MappingProxyType({})
-    #: Whether the next version is activated as soon as every member supports it.
-    activates_versions = False
-    #: The last of those versions, if it needs the same bytes on every node (S35, switch). Otherwise 0.
+    facts = StoreFacts()
+    #: The last of the supported versions, if it needs the same bytes on every node (S35, switch). Otherwise 0.
     switch_version = 0
     #: The newest library format that the store supports. It must support all older ones too.
     format: int = 1
-    #: The newest library format that the store wants activated, if that is older than `format`.
-    requested_format: int | None = None
-    #: The format that the activation of a version needs. A node requests it only until that version is active.
-    activation_formats: Mapping[int, int] = MappingProxyType({})
-    #: The format that a node requests instead if it cannot tell which version is active.
-    joining_format = 1
-    #: Whether the node may raise the format of an existing cluster from the start. If not, the store turns on the
-    #: setting `activate_format` once it has recognised the log as its own.
-    activates_format = True
     #: Only members may propose commands that start with these bytes. Empty if no commands are reserved.
     reserved_prefix: bytes = b""
-    #: Commands that start with one of these renew leases, so an overloaded leader logs them first.
-    renewal_prefixes: tuple[bytes, ...] = ()
     #: Whether the store persists its own state. Otherwise it starts empty.
     is_durable = False
     answers_queries = True

@@ -104,7 +104,7 @@ class AlarmClock:
         """Returns the seconds until the parts must be checked again, or None if they have no alarms."""
         machine, term = self._machine, self._term
         deadlines: list[float] = []
-        for names in machine.timed[machine.interface.version] if machine.has_begun else ():
+        for names in machine.facts.timed[machine.interface.version] if machine.has_begun else ():
             if machine.activation.is_running:
                 break  # its end sets `alarmed`
             checked_at = time.monotonic()

@@ -374,7 +374,7 @@ class CodeWatch:
         actions: dict[str, Action] = {}
         for policy in (as_announced, self.policy):
             pair = policy.pair(other)
-            actions |= pair.beside_member(machine.interface.version, activates_itself=machine.activates_versions)
+            actions |= pair.beside_member(machine.interface.version, activates_itself=machine.facts.activates_versions)
         return MemberDifferences(pair, actions)
 
     def set_report(self, key: str, text: str, *, is_error: bool) -> None:

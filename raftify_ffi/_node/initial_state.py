@@ -31,7 +31,7 @@ async def propose_initial_state(raft: Member, caller: NodeCaller, machine: Machi
         return
     what = f"the proposal of the initial state on node {raft.node_id}"
     writing = tasks.spawn("initial_state", what, _write(raft, caller, machine, tasks))
-    parts = [asyncio.ensure_future(machine.begun.wait()), writing]
+    parts = [asyncio.ensure_future(machine.bootstrap.begun.wait()), writing]
     try:
         await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
     finally:
@@ -41,6 +41,7 @@ async def propose_initial_state(raft: Member, caller: NodeCaller, machine: Machi
 
 
 async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: TaskReports) -> None:
+    bootstrap = machine.bootstrap
     while not raft.is_finished():
         said = ""
         try:
@@ -57,14 +58,14 @@ async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: Task
                     )
                 # A foreign command from an unknown peer in this term does not prevent bootstrapping. One from an
                 # earlier term means that another application wrote this log.
-                elif machine.foreign is None or machine.foreign.term >= term:
-                    if machine.problems:
+                elif bootstrap.foreign is None or bootstrap.foreign.term >= term:
+                    if bootstrap.problems:
                         raise _rejection(machine)
-                    await caller.propose(machine.first, DEFAULT, in_session=False)
+                    await caller.propose(bootstrap.entry, DEFAULT, in_session=False)
                     return
                 else:
                     said = (
-                        f"the command at index {machine.foreign.index} of this log belongs to another application, so "
+                        f"the command at index {bootstrap.foreign.index} of this log belongs to another application, so "
                         f"{machine.interface.cls.__name__} cannot use the log; use another log_dir, or the store that wrote it"
                     )
         except CANNOT_LEAD:
@@ -73,22 +74,23 @@ async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: Task
             continue
         except InvalidConfig as error:
             said = str(error)
-            machine.rejected.set(error)
+            bootstrap.rejected.set(error)
         except ProposalTooLarge as error:
             said = (
                 f"the initial state of {machine.interface.cls.__name__} must fit in one log entry: {error}; start "
                 "with a smaller state, and add the rest with commands"
             )
         except RaftError as error:
-            machine.obstacle = str(error)  # usually a missing majority, which is reported elsewhere
+            bootstrap.obstacle = str(error)  # usually a missing majority, which is reported elsewhere
         if said:
             tasks.failed("initial_state", said, as_leader=True)
-        if said and said != machine.obstacle:
-            machine.obstacle = said
+        if said and said != bootstrap.obstacle:
+            bootstrap.obstacle = said
             NodeLog(raft.node_id).error(said)
         await asyncio.sleep(_RETRY_DELAY_S)
 
 
 def _rejection(machine: Machine) -> InvalidConfig:
-    text = f"store: cannot bootstrap a cluster with {machine.interface.cls.__name__}: {machine.problems[0]}"
+    problem = machine.bootstrap.problems[0]
+    text = f"store: cannot bootstrap a cluster with {machine.interface.cls.__name__}: {problem}"
     return InvalidConfig(text, field="store", value=machine.state)

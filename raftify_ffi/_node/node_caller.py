@@ -309,8 +309,9 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
         return timeout
     limit = seconds(timeout, node.request_timeout)
     since = time.monotonic()
-    begun, ended = asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(node.ended.wait())
-    rejected = asyncio.ensure_future(machine.rejected.wait())
+    bootstrap = machine.bootstrap
+    begun, ended = asyncio.ensure_future(bootstrap.begun.wait()), asyncio.ensure_future(node.ended.wait())
+    rejected = asyncio.ensure_future(bootstrap.rejected.wait())
     # The engine fails this read immediately if the application is too old, or the state is invalid.
     serves = asyncio.ensure_future(node.request(NativeNode.read, limit, node.request_timeout))
     try:
@@ -325,11 +326,11 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
             if rejected.done():
                 raise plain_copy(rejected.result())
             name = machine.interface.cls.__name__
-            reason = machine.obstacle or f"no leader has written the initial state of {name} yet"
-            if not machine.obstacle and (now := node.status()).leader_id is None:
+            reason = bootstrap.obstacle or f"no leader has written the initial state of {name} yet"
+            if not bootstrap.obstacle and (now := node.status()).leader_id is None:
                 reason += f": {awaited(now, {})}. To wait longer, first call wait_for(ready=True, timeout=…)"
-            elif not machine.obstacle and machine.problems:
-                reason += f": {machine.problems[0]}"
+            elif not bootstrap.obstacle and bootstrap.problems:
+                reason += f": {bootstrap.problems[0]}"
             raise RaftTimeout(f"{node.name}: timed out after {limit:g} s: {reason}", retryable=True)
     finally:
         for waiting in (begun, ended, rejected, serves):

@@ -28,5 +28,5 @@ async def watch_readiness(node: RunningNode, machine: Machine | None) -> None:
             await asyncio.sleep(_RETRY_DELAY_S)
             continue
         if machine is not None:
-            await machine.begun.wait()
+            await machine.bootstrap.begun.wait()
         node.caught_up = True

@@ -15,7 +15,7 @@ from .node_caller import NodeCaller
 
 async def set_version(caller: NodeCaller, store: Store, version: int, timeout: Timeout, *, force: bool) -> None:
     default = caller.config.conf_change_request_timeout
-    if needed_format := store.activation_formats.get(version):
+    if needed_format := store.facts.activation_formats.get(version):
         timeout = await _wait_for_format(caller, version, needed_format, seconds(timeout, default))
 
     if caller.machine is not None:

@@ -154,7 +154,7 @@ class StoreHost:
         if self.replay is not None:
             self.replay.begin(status.snapshot_index)
 
-        if self.machine is not None and any(self.machine.timed.values()) and node.directory is not None:
+        if self.machine is not None and any(self.machine.facts.timed.values()) and node.directory is not None:
             self.contact = LeaderContact(node, self.machine, Path(node.directory))
             self.unreported = self.contact.unreported
 

@@ -113,7 +113,7 @@ class UnreportedTime:
         machine = self._machine
         if not machine.has_begun or machine.activation.is_running:
             return
-        for names in machine.timed[machine.interface.version]:
+        for names in machine.facts.timed[machine.interface.version]:
             try:
                 part = timed_at(machine.state, names)
             except (KeyError, AttributeError):

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -23,7 +24,7 @@ from .._model.digests import StateDigest
 from .._model.prepare import PrepareBatch, Verdict
 from .._model.status import ShareStatus
 from .._model.store import Answer
-from .._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store, SwitchRequest
+from .._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store, StoreFacts, SwitchRequest
 from .._model.store_kind import SQL_PAGES_NAME, SQL_PAGES_VERSION, SQL_STORE, sqlite_version_hash
 from .._replicated.formats import NEWEST_FORMAT, PREPARED_SQL_FORMAT, SQL_FORMAT
 from .._util.threads import in_thread
@@ -58,7 +59,6 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
     """One node's use of a database file. It is separate from `SqliteStore`, which applications subclass and pickle."""
 
     kind = SQL_STORE
-    activates_versions = True
     is_durable = True
     digest_version = _DIGEST_VERSION
     watched: Watches
@@ -86,17 +86,20 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         self._earlier_queries: list[Queries] = []
         #: Exists while a snapshot with pages replaces a statement-based file.
         self._converting: DiskKeeper | None = None
-        self.format, self.requested_format = NEWEST_FORMAT, PREPARED_SQL_FORMAT
+        self.format = NEWEST_FORMAT
+        self.facts = StoreFacts(activates_versions=True, requested_format=PREPARED_SQL_FORMAT)
         self._request_pages(versions := dict(versions))
         # Each SQLite version is a separate state machine version (S22 versions).
-        self.supported_versions = tuple((number, sqlite_version_hash(name)) for number, name in versions.items())
+        hashes = tuple((number, sqlite_version_hash(name)) for number, name in versions.items())
+        self.facts = replace(self.facts, supported_versions=hashes)
         self.digests = self.quota = self.prepare_step = self
         self.watched = Watches()
         self.reset_diverged = self._reset_diverged
 
     def _request_pages(self, versions: dict[int, str]) -> None:
         """Asks the cluster to switch from replicating statements to replicating pages (S35, switch)."""
-        self.switch_version, self.requested_format = SQL_PAGES_VERSION, SQL_FORMAT
+        self.switch_version = SQL_PAGES_VERSION
+        self.facts = replace(self.facts, requested_format=SQL_FORMAT)
         versions[SQL_PAGES_VERSION] = SQL_PAGES_NAME
 
     @property

@@ -29,7 +29,7 @@ class Alone:
         self._class_name = type(store).__name__
         self.machine = machine_of(store)
         self.store = self.machine or inspect_store(store)
-        self._requested_format = self.store.requested_format or self.store.format
+        self._requested_format = self.store.facts.requested_format or self.store.format
         #: The active library format. It starts as that of a new cluster.
         self.format = self._requested_format
         self._version = version or (1 if self.machine is None else self.machine.interface.version)
@@ -99,7 +99,7 @@ class Alone:
 
     def lacks(self, version: int) -> str:
         """Returns why a node running this code would reject calls in `version`, or `""` if it would not."""
-        known = [number for number, _ in self.store.supported_versions] or [1]
+        known = [number for number, _ in self.store.facts.supported_versions] or [1]
         if version in known:
             return ""
         return (
@@ -125,11 +125,11 @@ class Alone:
     async def upgrade(self) -> str:
         """Activates the newest version, as a cluster running only this code would. Returns the reason if that fails."""
         assert self.machine is not None
-        for version, obstacle in self.machine.obstacles.items():
+        for version, obstacle in self.machine.facts.obstacles.items():
             if version > self.machine.interface.version:
                 return obstacle
         try:
-            format = max(self.format, self._requested_format, *self.machine.activation_formats.values())
+            format = max(self.format, self._requested_format, *self.machine.facts.activation_formats.values())
             await self.machine.upgrade(max(self.machine.interfaces), self.machine.state.raft.index + 1, format)
         except Exception as error:
             return text_of(error)

@@ -63,9 +63,9 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     first = b""
     if isinstance(one, Replicated):
         machine = Machine(one)
-        if machine.problems:
-            raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.problems), [])
-        first = machine.first
+        if machine.bootstrap.problems:
+            raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.bootstrap.problems), [])
+        first = machine.bootstrap.entry
     else:
         inspect_store(one)
     with ExitStack() as stack:

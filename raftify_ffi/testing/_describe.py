@@ -35,7 +35,7 @@ class Described(msgspec.Struct):
 async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     alone = Alone(factory())
     machine = alone.machine
-    versions = [number for number, _ in alone.store.supported_versions] or [1]
+    versions = [number for number, _ in alone.store.facts.supported_versions] or [1]
     files = _application_files(request.module.partition(".")[0])
     file = files.get(request.module, "")
     if machine is None:
@@ -45,7 +45,7 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     code = fingerprint_of(machine.declared, reached_files=reached_files)
     source = source_digests_of(machine.declared, reached_files=reached_files)
     release = release_of(machine.declared, code, source)
-    return Described(versions, file, files, release, dict(machine.obstacles))
+    return Described(versions, file, files, release, dict(machine.facts.obstacles))
 
 
 def _application_files(package: str) -> dict[str, str]:

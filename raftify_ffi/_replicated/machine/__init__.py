@@ -1,6 +1,7 @@
 """Runs a `Replicated` class on a node.
 
 - `machine.py`: the store. `dispatch.py`: finding the command of a log entry.
+- `class_facts.py`: what never changes about the class. `bootstrap.py`: its first state.
 - `queries.py`: answering queries. `watch_index.py`: the results that a command may have changed.
 - `verdicts.py`: which calls the leader accepts. `view.py`: the machine, for queries and verdicts.
 - `activation.py`: switching to the next version. `next_state.py`: building its state.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
@@ -29,6 +29,7 @@ from ..snapshot.read_back import ReadBack
 from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
+from .class_facts import ClassFacts
 from .code_checks import CodeChecks
 from .next_state import NextState, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
@@ -48,7 +49,7 @@ class Upgradable(Protocol):
     state: Replicated
     versions: Versions
     has_begun: bool
-    obstacles: Mapping[int, str]
+    facts: ClassFacts
     code_checks: CodeChecks | None
     snapshot_is_due: asyncio.Event
     size: StateSize
@@ -91,7 +92,7 @@ class Activation:
         version = machine.interface.version + 1
         if not machine.has_begun or version not in machine.declared:
             return ""
-        if obstacle := machine.obstacles.get(version):
+        if obstacle := machine.facts.obstacles.get(version):
             return obstacle
         return machine.code_checks.obstacle_to(version) if machine.code_checks else ""
 

@@ -1,11 +1,8 @@
 """The store for a state machine written as a class.
 
-The log begins with an initial state, which the first leader proposes (`_node/initial_state.py`). The first one in the
-log wins, whichever node wrote it, and later ones are ignored. All nodes therefore start from the same result of
-`__init__`, whatever code each of them runs.
-
 `Machine` holds the state and runs commands on it. `dispatch.py` finds the command of an entry, `queries.py` answers
-queries, `activation.py` switches to a new version, and `snapshot/rows.py` writes and reads snapshots.
+queries, `activation.py` switches to a new version, and `snapshot/rows.py` writes and reads snapshots. `bootstrap.py`
+explains where the first state comes from.
 """
 
 from __future__ import annotations
@@ -30,27 +27,26 @@ from ..._model.store import Applied, placed
 from ..._model.store_interface import Apply, Batch, Digests, Quota, Store
 from ..._model.store_kind import CLASS_PREFIX
 from ..._model.store_requests import ENTRY_POSITION
-from ..._util.latch import Latch
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from ..definition.alarm_handlers import interfaces_for_state
-from ..definition.hashes import hash_of, possible_hashes
-from ..definition.interface import Interface, heartbeat_prefixes, in_format
+from ..definition.interface import Interface, in_format
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
-from ..definition.replicated import Replicated, check_fields, versions_of
+from ..definition.replicated import Replicated, versions_of
 from ..definition.signature import Signature, wrong_call
 from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
-from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT, TOUCHED_FIELDS_FORMAT
+from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
 from ..index_gaps import MIN_GAP, IndexGap, merged
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
-from ..snapshot.rows import Reading, head_of, snapshot_of, whole
+from ..snapshot.rows import Reading, head_of, snapshot_of
 from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
-from ..versions.requested_format import activation_formats, activation_obstacles, requested_format
 from .activation import Activation
+from .bootstrap import Bootstrap
 from .checkpoints import Checkpoints, checked_afterwards, with_checkpoints
+from .class_facts import ClassFacts, facts_of
 from .code_checks import CodeChecks
 from .dispatch import Dispatcher
 from .inactive_fields import Drafts, guard_fields
@@ -61,8 +57,6 @@ from .watch_index import Watched
 
 #: The arguments of entries smaller than this are copied. Larger entries use a memoryview.
 _MAX_COPY_BYTES: Final = 4096
-#: The maximum number of versions that a node can announce.
-_MAX_VERSIONS: Final = 64
 
 
 class Machine(Store, Digests, Quota, ShareOwner):
@@ -70,7 +64,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     restore sets its fields in place.
     """
 
-    activates_format = False
+    facts: ClassFacts
     reserved_prefix = INTERNAL_PREFIX
     queries_on_thread = True
     digest_version = DIGEST_VERSION
@@ -88,75 +82,56 @@ class Machine(Store, Digests, Quota, ShareOwner):
         #: The interface of the active version, or of the newest version until there is a state.
         self.interface = self.interfaces[max(self.interfaces)]
         check_marks(self.interface)
-        lost: dict[str, str] = {}
         try:
-            if not is_blank:
-                check_fields(state, self.interface)
-            #: The paths to the parts that set alarms, by version.
-            self.timed = {version: timed_parts(one) for version, one in self.declared.items()}
-            #: The first log entry, in case this node bootstraps the cluster.
-            self.first = b"" if is_blank else whole(self.interface, state, lost)
+            self.bootstrap = Bootstrap() if is_blank else Bootstrap.of(state, self.interface)
+            timed = {version: timed_parts(one) for version, one in self.declared.items()}
         except TypeError as error:
             raise InvalidConfig(f"store: {error}", field="store", value=state) from None
-        #: The reasons why this node refuses to bootstrap a new cluster.
-        self.problems = [f"after __init__, {text}" for text in lost.values()]
-        #: Set when this node leads a new cluster and has refused to bootstrap it.
-        self.rejected: Latch[InvalidConfig] = Latch()
+
+        self.kind = f"{CLASS_PREFIX}{self.interface.name}"
+        self.format = NEWEST_FORMAT
+        self.facts = facts_of(type(state), self.declared, timed)
+        #: The node sets this.
+        self.code_checks: CodeChecks | None = None
+        #: The node sets this while a replay has hashes left to compare.
+        self.checkpoints: Checkpoints | None = None
+        #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
+        self.repair_index: Callable[[], int] = int
+        #: Called with the cursor and the digest of each slice. The node sets it.
+        self.on_digest: Callable[[bytes, StateDigest], None] = lambda cursor, digest: None
         #: The warnings that have already been logged.
         self._warned: set[str] = set()
+
         #: The object passed to the node. It holds the state of the newest version.
         self._own = state
         self.state = state
+        #: Whether this node has received the cluster's state.
+        self.has_begun = False
         self.versions = Versions.first(self.interfaces)
         self._moment = Moment()
         self._moment._format = 1
         state.__dict__[RESERVED_ATTRIBUTE] = self._moment
         share(self._moment, state)
         self._attributes = len(state.__dict__)
-        self.kind = f"{CLASS_PREFIX}{self.interface.name}"
-        hashes = tuple((number, hash_of(one)[:8].hex()) for number, one in self.interfaces.items())
-        self.supported_versions = hashes[-_MAX_VERSIONS:]
-        self.possible_hashes = {number: possible_hashes(one) for number, one in self.declared.items()}
-        self.renewal_prefixes = heartbeat_prefixes(self.declared)
-        self.obstacles = activation_obstacles(type(state))
-        #: The node sets this.
-        self.code_checks: CodeChecks | None = None
-        #: The node sets this while a replay has hashes left to compare.
-        self.checkpoints: Checkpoints | None = None
-        self.activation = Activation(self, self._moment)
-        self.activates_versions = type(state).__raftify__.activate == "auto"
-        self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
-        self.activation_formats = activation_formats(type(state))
-        if TOUCHED_FIELDS_FORMAT in self.activation_formats.values():
-            self.joining_format = TOUCHED_FIELDS_FORMAT
-        self.digests = self.quota = self
-        self.watched = Watched(lambda: self.interface, self._moment)
-        #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
-        self.repair_index: Callable[[], int] = int
-        self._digests = ClassDigests()
-        #: Called with the cursor and the digest of each slice. The node sets it.
-        self.on_digest: Callable[[bytes, StateDigest], None] = lambda cursor, digest: None
-        self.size = StateSize(lambda: self.state, lambda: self._moment.index)
-        self.limits = Limits(self.size.accounts, self.size)
-        self.use_plan(AMPLE_PLAN)
-        #: Caches the queries that this process has recently called, for the active version.
-        self.query_routes = Recent()
-        #: Caches the recently called methods of parts, whether they were called on this node or through the log.
-        self.part_methods = Recent()
-        #: Whether this node has received the cluster's state.
-        self.has_begun = False
-        #: Lets tasks wait until `has_begun` is true.
-        self.begun: Latch[None] = Latch()
-        #: The first command that arrived before any state and is not a method call.
-        self.foreign: Applied | None = None
-        #: The reason why there is no state yet, if known.
-        self.obstacle = ""
+        #: Whether the state has fields that the active version lacks.
+        self._has_inactive = False
         #: Set when a snapshot must replace the entry at which an upgrade failed. Otherwise a node with fixed code would
         #: succeed there on replay, and diverge from the others. Also set when a snapshot is needed to record the names
         #: of the enums, or the defaults of tables' rows.
         self.snapshot_is_due = asyncio.Event()
-        #: Whether the state has fields that the active version lacks.
-        self._has_inactive = False
+
+        self.activation = Activation(self, self._moment)
+        self.digests = self.quota = self
+        self.watched = Watched(lambda: self.interface, self._moment)
+        self._digests = ClassDigests()
+        self.size = StateSize(lambda: self.state, lambda: self._moment.index)
+        self.limits = Limits(self.size.accounts, self.size)
+        self.use_plan(AMPLE_PLAN)
+
+        #: Caches the queries that this process has recently called, for the active version.
+        self.query_routes = Recent()
+        #: Caches the recently called methods of parts, whether they were called on this node or through the log.
+        self.part_methods = Recent()
 
     @property
     def index(self) -> int:
@@ -418,8 +393,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def _begin(self, entry: bytes, applied: Applied) -> bytes:
         """Applies the initial state, or rejects an entry that precedes it."""
         if not entry.startswith(ROW):
-            if self.foreign is None and not is_call(entry):
-                self.foreign = applied
+            if self.bootstrap.foreign is None and not is_call(entry):
+                self.bootstrap.foreign = applied
             raise Refused(f"{self.interface.name} has no state yet; retry the command", code="raftify.no_state")
         try:
             # A state from a later release stops this node. Bytes that are not a state at all stop no node.
@@ -436,9 +411,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 
     async def snapshot(self) -> AsyncIterator[bytes] | bytes:
-        if self.foreign is not None and not self.has_begun:
+        foreign = self.bootstrap.foreign
+        if foreign is not None and not self.has_begun:
             raise WrongDirectory(
-                f"cannot take a snapshot: the command at index {self.foreign.index} belongs to another application, "
+                f"cannot take a snapshot: the command at index {foreign.index} belongs to another application, "
                 "and its data would be lost"
             )
         if not self.has_begun:
@@ -502,14 +478,13 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if self.code_checks is not None and reading.head is not None:
             self.code_checks.check_state(reading.interface, reading.head)
         self._replace_state(reading)
-        self.first = b""
         if self.code_checks is not None:
             self.code_checks.record_restore()
-        if obstacle := self.obstacles.get(self.interface.version + 1):
+        if obstacle := self.facts.obstacles.get(self.interface.version + 1):
             self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
-        for problem in self.problems:
+        for problem in self.bootstrap.problems:
             self.warn_once(problem, f"{problem}. A new cluster would be rejected for this")
-        self.begun.set(None)
+        self.bootstrap.finish()
 
 
 def machine_of(store: object) -> Machine | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 from collections.abc import Callable
 from functools import partial
@@ -51,7 +52,8 @@ class Recorder:
 
     def __raftify_store__(self) -> Store:
         store = self.adapter(self)
-        store.format, store.requested_format, store.reserved_prefix = self.format, self.requested, self.reserved_prefix
+        store.format, store.reserved_prefix = self.format, self.reserved_prefix
+        store.facts = dataclasses.replace(store.facts, requested_format=self.requested)
         return store
 
 

@@ -38,7 +38,7 @@ class Node:
     def __init__(self, restarts: bool) -> None:
         self._restarts = restarts
         self._machine = Machine(Shelf())
-        self._machine.apply(self._machine.first, Applied(1, 1, 1.0))
+        self._machine.apply(self._machine.bootstrap.entry, Applied(1, 1, 1.0))
 
     async def outcome(self, entry: bytes, index: int) -> bytes | None:
         """The answer, or None if the command raised."""

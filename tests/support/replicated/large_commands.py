@@ -17,7 +17,7 @@ MIB = 1 << 20
 
 def machine_of(state: Replicated, quota: int | None) -> Machine:
     machine = Machine(state)
-    machine.apply(machine.first, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
+    machine.apply(machine.bootstrap.entry, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
     machine.size.set_limit(quota, quota is not None)
     return machine
 

@@ -30,7 +30,7 @@ class Replica:
         self._make = make
         self._index = 0
         self.machine = Machine(make())
-        self.apply(as_older_release(self.machine.first) if legacy else self.machine.first)
+        self.apply(as_older_release(self.machine.bootstrap.entry) if legacy else self.machine.bootstrap.entry)
 
     @property
     def state(self) -> Any:

@@ -42,7 +42,7 @@ class Alone:
         self.index = 0
         self.log: list[bytes] = []
         #: The library format in which commands are applied.
-        self.format = self.methods.requested_format
+        self.format = self.methods.facts.requested_format
         self.version = self.methods.switch_version or 2
 
     async def prepare(self, *commands: bytes, deadline: float | None = None) -> list[Any]:

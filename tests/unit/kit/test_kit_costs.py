@@ -52,7 +52,7 @@ class Node:
     def __init__(self, format: int = NEWEST_FORMAT) -> None:
         self.machine, self.format = Machine(SharedState()), format
         self.machine.use_plan(NodePlan(SMALL_NODE))
-        self.apply(self.machine.first)
+        self.apply(self.machine.bootstrap.entry)
 
     def apply(self, entry: bytes) -> bytes:
         return self.machine.apply(entry, placed(1, False, self.format)(self.machine.index + 1, 1, 1000.0))

@@ -79,7 +79,7 @@ def test_timed_parts_in_a_dict_are_refused() -> None:
 def test_a_state_that_comes_by_a_snapshot_has_its_alarms_looked_at() -> None:
     machine = Machine(Guests())
     assert not machine.alarmed.is_set()
-    machine.restore(machine.first)
+    machine.restore(machine.bootstrap.entry)
     assert machine.alarmed.is_set()
 
 

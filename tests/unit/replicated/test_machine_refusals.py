@@ -45,9 +45,9 @@ def test_an_unknown_internal_command_is_refused(call: list[Any]) -> None:
 @pytest.mark.parametrize(
     ("entry", "version", "message"),
     [
-        (Machine(Tally()).first, 2, "the initial state has version 1, but version 2 is active"),
-        (Machine(Tally()).first[:-1], 1, "the state of Tally is incomplete"),
-        (Machine(Tally()).first + row(b"\xc0"), 1, "unexpected data after the end"),
+        (Machine(Tally()).bootstrap.entry, 2, "the initial state has version 1, but version 2 is active"),
+        (Machine(Tally()).bootstrap.entry[:-1], 1, "the state of Tally is incomplete"),
+        (Machine(Tally()).bootstrap.entry + row(b"\xc0"), 1, "unexpected data after the end"),
         (row(msgpack.encode("other")), 1, "does not start with a state header"),
         (row(msgpack.encode(["raftify", 1, {}])), 1, "the state header is incomplete"),
     ],
@@ -58,7 +58,7 @@ async def test_a_bad_initial_state_leaves_room_for_a_good_one(entry: bytes, vers
     with pytest.raises(Refused, match=message):
         machine.apply(entry, placed(version, False, 2)(1, 1, 0.0))
     assert not machine.has_begun and await machine.snapshot() == b""
-    machine.apply(machine.first, placed(1, False, 2)(2, 1, 0.0))
+    machine.apply(machine.bootstrap.entry, placed(1, False, 2)(2, 1, 0.0))
     assert machine.has_begun
 
 

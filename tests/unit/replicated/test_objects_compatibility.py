@@ -35,7 +35,7 @@ def in_order(status: Any) -> Any:
 async def test_a_node_does_not_start_if_an_enum_member_has_another_value(place: Any) -> None:
     before, reordered = holder_of(place(Status)), holder_of(place(Sorted))
     assert hash_of(interface_of(before)) == hash_of(interface_of(reordered))
-    for state in (Machine(before()).first, await Replica(before).snapshot()):
+    for state in (Machine(before()).bootstrap.entry, await Replica(before).snapshot()):
         with pytest.raises(WrongDirectory, match=r"member CANCELLED in .* has changed its value from 3 to 1.*auto\(\)"):
             Machine(reordered()).restore(state)
         Machine(holder_of(place(Renamed))()).restore(state)
@@ -185,4 +185,4 @@ def test_an_old_log_entry_still_deletes_a_part_of_length_zero() -> None:
 
 def test_the_error_for_a_renamed_class_shows_how_to_keep_its_name() -> None:
     with pytest.raises(WrongDirectory, match=r"`class Customer\(Replicated, name='Market'\)`"):
-        Machine(Customer()).restore(Machine(Market()).first)
+        Machine(Customer()).restore(Machine(Market()).bootstrap.entry)

@@ -35,7 +35,7 @@ class Log:
     def __init__(self, state: Replicated) -> None:
         self.machine = Machine(state)
         self.index = 1
-        self._apply(self.machine.first)
+        self._apply(self.machine.bootstrap.entry)
 
     def _apply(self, entry: bytes) -> bytes:
         self.index += 1
@@ -101,7 +101,7 @@ async def test_a_state_that_lacks_a_field_of_a_part_is_not_taken() -> None:
         other = Machine(Shop())
         with pytest.raises(ValueError, match="is incomplete"):
             other.restore(b"".join(pieces[:left_out] + pieces[left_out + 1 :]))
-        assert not other.begun.is_set()
+        assert not other.bootstrap.begun.is_set()
 
 
 def test_what_cannot_be_a_part_is_refused_when_the_class_is_defined() -> None:

@@ -64,7 +64,7 @@ class Log:
     def __init__(self) -> None:
         self.machine = Machine(Many())
         self.index = 1
-        self.apply(self.machine.first)
+        self.apply(self.machine.bootstrap.entry)
 
     def apply(self, entry: bytes) -> None:
         self.index += 1
@@ -117,4 +117,4 @@ async def test_a_snapshot_that_was_cut_short_is_not_taken_for_a_state() -> None:
         other = Machine(Many())
         with pytest.raises(Exception, match="is incomplete"):
             other.restore(whole[:size])
-        assert not other.begun.is_set()
+        assert not other.bootstrap.begun.is_set()

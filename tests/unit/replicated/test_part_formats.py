@@ -16,7 +16,7 @@ from raftify_ffi.kit import Dicts, Queues, SharedState
 class Replica:
     def __init__(self, state):
         self.machine, self.index = Machine(state), 0
-        self.apply(1, self.machine.first)
+        self.apply(1, self.machine.bootstrap.entry)
 
     def apply(self, format, entry):
         self.index += 10

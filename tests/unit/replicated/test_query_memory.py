@@ -76,7 +76,7 @@ def apply(machine: Machine, entry: bytes) -> Any:
 def machine() -> Machine:
     machine = Machine(Shop())
     machine.use_plan(NodePlan(MemoryPlan(256 * MIB)))
-    machine.apply(machine.first, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
+    machine.apply(machine.bootstrap.entry, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
     apply(machine, call("Shop", "fill"))
     return machine
 

@@ -448,9 +448,9 @@ def test_handlers_that_are_marked_in_different_releases_keep_the_older_hashes(lo
     ]
     machines = [Machine(load(BELL, *edits[:count]).Tower()) for count in (1, 2, 3)]
     for machine in machines:
-        version, announced = machine.supported_versions[-1]
-        assert machine.possible_hashes[version] == {announced}
-        assert announced in machines[-1].possible_hashes[version]
+        version, announced = machine.facts.supported_versions[-1]
+        assert machine.facts.possible_hashes[version] == {announced}
+        assert announced in machines[-1].facts.possible_hashes[version]
 
 
 def test_a_version_that_no_marker_names_is_not_proposed(load: Load) -> None:

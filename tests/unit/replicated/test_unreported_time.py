@@ -37,7 +37,7 @@ class Replica:
         self.directory = world.directory / str(node_id)
         self.directory.mkdir(exist_ok=True)
         self.machine = Machine(Guests())
-        self.machine.restore(snapshot or self.machine.first)
+        self.machine.restore(snapshot or self.machine.bootstrap.entry)
         self.unreported = UnreportedTime(self.machine, load_measurements(self.directory))
         self.unreported.notice_reports()
         self.scope: CancelScope | None = None
@@ -105,7 +105,7 @@ class World:
         #: By guest: the time with a leader at which the alarm is due.
         self.due: dict[str, float] = {}
         self._latest = Machine(Guests())
-        self._latest.restore(self._latest.first)
+        self._latest.restore(self._latest.bootstrap.entry)
         self.failures: list[str] = []
         self.replicas = [Replica(self, node_id, b"", 0) for node_id in range(self.random.choice([1, 3]))]
 

@@ -291,15 +291,15 @@ async def test_another_version_of_sqlite_is_another_version_of_the_store(
     own = sqlite3.sqlite_version
     async with opened(tmp_path / "data.db") as db:
         await db.run("CREATE TABLE t (v)")
-        before = db.methods.supported_versions
+        before = db.methods.facts.supported_versions
     monkeypatch.setattr(sqlite3, "sqlite_version", "9.1.0")
     with pytest.raises(WrongDirectory, match=rf'SQLite {own}, .* versions=\["{own}", "9.1.0"\]'):
         await Alone(tmp_path / "data.db").methods.open()
-    assert Alone(tmp_path / "new.db").methods.supported_versions != before
+    assert Alone(tmp_path / "new.db").methods.facts.supported_versions != before
     async with opened(tmp_path / "data.db", versions=[own, "9.1.0", "9.2.0"]) as db:
-        versions = db.methods.supported_versions
+        versions = db.methods.facts.supported_versions
         assert versions[0] == before[0] and [number for number, _ in versions] == [2, 3]
-        assert db.methods.activates_versions
+        assert db.methods.facts.activates_versions
     for wrong in ("9.1.0", ["9.1.0", "9.1.0"]):
         with pytest.raises(InvalidConfig):
             SqliteStore(tmp_path / "data.db", versions=wrong)

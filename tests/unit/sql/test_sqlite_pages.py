@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import sqlite3
 import time
 from contextlib import closing
@@ -152,7 +153,7 @@ async def test_a_switch_needs_the_last_version_the_prepare_step_and_format_3(
     class Store(SqliteStore):
         def __raftify_store__(self) -> Any:
             store = super().__raftify_store__()
-            store.requested_format = 2
+            store.facts = dataclasses.replace(store.facts, requested_format=2)
             setattr(store, name, value)
             return store
 

@@ -151,7 +151,7 @@ class Cluster:
         # The second node is the one that is restored from snapshots, and that answers queries.
         self.nodes = [Node(self, 1), Node(self, 2)]
         for node in self.nodes:
-            node.machine.apply(node.machine.first, self._applied())
+            node.machine.apply(node.machine.bootstrap.entry, self._applied())
         self.state: SharedState = self.nodes[0].machine.state
         self.elect()
 
@@ -183,7 +183,7 @@ class Cluster:
                 node.unreported.resume()
 
     def upgrade(self) -> None:
-        self.format = self.nodes[0].machine.requested_format
+        self.format = self.nodes[0].machine.facts.requested_format
 
     def replace_state(self, *, is_repair: bool) -> None:
         """Installs a state that differs from the one that clients have read, as if that had been a diverged replica.

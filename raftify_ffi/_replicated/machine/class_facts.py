@@ -1,0 +1,43 @@
+"""What a node knows about a class from its definition alone, whichever state it has."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from ..._model.store_interface import StoreFacts
+from ..definition.hashes import hash_of, possible_hashes
+from ..definition.interface import Interface, heartbeat_prefixes, in_format
+from ..definition.replicated import Replicated
+from ..formats import TOUCHED_FIELDS_FORMAT
+from ..versions.requested_format import activation_formats, activation_obstacles, requested_format
+
+#: The maximum number of versions that a node can announce.
+_MAX_VERSIONS: Final = 64
+
+#: The paths to the parts that set alarms, by version.
+TimedParts = Mapping[int, list[tuple[str, ...]]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClassFacts(StoreFacts):
+    timed: TimedParts
+
+
+def facts_of(cls: type[Replicated], declared: dict[int, Interface], timed: TimedParts) -> ClassFacts:
+    """`declared` has the interfaces of all versions of the class."""
+    hashes = tuple((number, hash_of(one)[:8].hex()) for number, one in in_format(declared, 1).items())
+    formats = activation_formats(cls)
+    return ClassFacts(
+        supported_versions=hashes[-_MAX_VERSIONS:],
+        possible_hashes={number: possible_hashes(one) for number, one in declared.items()},
+        obstacles=activation_obstacles(cls),
+        activates_versions=cls.__raftify__.activate == "auto",
+        requested_format=requested_format(cls),
+        activation_formats=formats,
+        joining_format=TOUCHED_FIELDS_FORMAT if TOUCHED_FIELDS_FORMAT in formats.values() else 1,
+        activates_format=False,
+        renewal_prefixes=heartbeat_prefixes(declared),
+        timed=timed,
+    )
