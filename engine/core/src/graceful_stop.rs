@@ -267,7 +267,7 @@ mod tests {
 
             core.prepare_stop(1, None);
             core.poll();
-            assert_eq!(core.stop.as_ref().unwrap().is_sealed(), !sends_reports);
+            assert_eq!(core.shutdown.graceful_stop().unwrap().is_sealed(), !sends_reports);
         }
     }
 }

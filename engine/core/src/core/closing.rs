@@ -1,5 +1,6 @@
 //! Gets the commands that wait for admission into the log before their node closes (S39, admission).
 
+use super::shutdown::{Closing, Shutdown};
 use super::Core;
 use crate::clock::{micros, Micros};
 use crate::graceful_stop::is_majority_connected;
@@ -11,27 +12,19 @@ const MAX_EXEMPT_WORK_US: Micros = 10_000_000;
 /// The same for a member that is not known to be closing.
 const MAX_WORK_OF_OTHERS_US: Micros = 3_000_000;
 
-/// The first step of a close or of a graceful stop.
-#[derive(Clone, Copy)]
-pub(crate) struct Closing {
-    /// The node waits only for the requests before this one.
-    next_request: u64,
-    waits_until: Micros,
-}
-
 impl Core {
     /// Whether a close or a graceful stop has begun.
     pub fn is_closing(&self) -> bool {
-        self.closing.is_some()
+        self.shutdown.closing().is_some()
     }
 
     /// Begins to close, and returns whether to wait for commands that are about to be committed.
     /// Call it in every turn until it returns false, which takes at most a work timeout.
     pub fn finish_commands_before_close(&mut self) -> bool {
         self.begin_closing();
-        let waits = self.stop.is_none() && self.awaits_commands(self.local.core_applied);
-        if let Some(closing) = self.closing.as_mut().filter(|_| !waits) {
-            closing.waits_until = 0;
+        let waits = !self.shutdown.is_graceful() && self.awaits_commands(self.local.core_applied);
+        if !waits {
+            self.shutdown.end_wait_for_commands();
         }
         waits
     }
@@ -41,7 +34,7 @@ impl Core {
             return;
         }
         let next_request = self.requests.next_number();
-        self.closing = Some(Closing { next_request, waits_until: self.end_of_work_timeout() });
+        self.shutdown = Shutdown::Closing(Closing { next_request, waits_until: self.end_of_work_timeout() });
         self.are_reports_due = true;
         self.admit_before_close(self.local.id);
     }
@@ -53,7 +46,7 @@ impl Core {
 
     /// Whether this closing node should wait for a command that has no entry up to `index`.
     fn awaits_commands(&self, index: u64) -> bool {
-        let Some(closing) = self.closing.filter(|it| self.local.now < it.waits_until) else { return false };
+        let Some(closing) = self.shutdown.closing().filter(|it| self.local.now < it.waits_until) else { return false };
         let can_commit = if self.is_leader() {
             // An open transaction has its own wait (S36, transactions).
             is_majority_connected(&self.local, &self.consensus, &self.peers) && !self.prepare.offers_all()

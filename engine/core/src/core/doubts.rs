@@ -72,7 +72,7 @@ impl Core {
 
     /// A graceful stop does not wait for such a snapshot, so that the next start applies the command again.
     pub(super) fn final_snapshot_error(&self) -> Option<Error> {
-        let index = self.doubts.first_unstorable().filter(|_| self.stop.is_some())?;
+        let index = self.doubts.first_unstorable().filter(|_| self.shutdown.is_graceful())?;
         let text = format!(
             "this process may have caused the rejection of the command at index {index}, for example by closing a \
              connection before the node, so no snapshot may include it yet"

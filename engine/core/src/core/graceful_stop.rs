@@ -8,16 +8,17 @@ use crate::types::request::{Reply, Token};
 impl Core {
     /// Whether a graceful stop is announced. It cannot be undone.
     pub fn is_stopping(&self) -> bool {
-        self.stop.as_ref().is_some_and(GracefulStop::is_announced)
+        self.shutdown.graceful_stop().is_some_and(GracefulStop::is_announced)
     }
 
     pub(super) fn is_sealed(&self) -> bool {
-        self.stop.as_ref().is_some_and(GracefulStop::is_sealed)
+        self.shutdown.graceful_stop().is_some_and(GracefulStop::is_sealed)
     }
 
     /// Begins a graceful stop. Once the request has succeeded, a snapshot covers every command in this node's log.
     pub fn prepare_stop(&mut self, token: Token, timeout: Option<Micros>) {
-        if let Some(error) = self.local.not_serving().or(self.stop.is_some().then(|| stopping_error(self.local.id))) {
+        let repeated = self.shutdown.is_graceful().then(|| stopping_error(self.local.id));
+        if let Some(error) = self.local.not_serving().or(repeated) {
             return self.requests.answer(token, Err(error));
         }
         // The commands that were submitted earlier in this turn still get their chance.
@@ -26,14 +27,14 @@ impl Core {
         self.begin_closing();
 
         self.note_planned_stop();
-        self.stop = Some(GracefulStop::begin(&self.local, token, timeout));
+        self.shutdown.begin_graceful_stop(GracefulStop::begin(&self.local, token, timeout));
         self.announce_stop();
         self.snapshots.keep_log_for_restart();
     }
 
     fn announce_stop(&mut self) {
-        let awaits_rounds = self.stop.is_some() && self.awaits_rounds();
-        if let Some(stop) = self.stop.as_mut().filter(|stop| !stop.is_announced()) {
+        let awaits_rounds = self.shutdown.is_graceful() && self.awaits_rounds();
+        if let Some(stop) = self.shutdown.graceful_stop_mut().filter(|stop| !stop.is_announced()) {
             stop.announce(&self.local, awaits_rounds);
         }
     }
@@ -55,7 +56,8 @@ impl Core {
         }
         let machine = self.machine_progress();
         let has_open_commands = !self.is_sealed() && self.requests.has_open_commands(self.consensus.commit_index());
-        let Core { stop: Some(stop), local, consensus, peers, transfers, .. } = self else { return };
+        let Core { shutdown, local, consensus, peers, transfers, .. } = self;
+        let Some(stop) = shutdown.graceful_stop_mut() else { return };
 
         let hands_over = consensus.is_leader() && majority_stays(local, consensus, peers, false);
         if hands_over && !has_uncommitted_commands(local, consensus) {

@@ -26,6 +26,7 @@ pub(crate) mod replay;
 mod reports;
 mod requests;
 pub(crate) mod settings;
+mod shutdown;
 mod snapshot_transfer;
 mod snapshots;
 pub(crate) mod start;
@@ -46,7 +47,6 @@ use crate::disk::Disk;
 use crate::divergence::compare::Divergence;
 use crate::divergence::doubts::Doubts;
 use crate::failover::Failover;
-use crate::graceful_stop::GracefulStop;
 use crate::library_format::FormatProposal;
 use crate::local::Local;
 use crate::log_time::LogTime;
@@ -88,8 +88,7 @@ pub struct Core {
     pub(crate) last_leader: (u64, NodeId),
 
     pub(crate) failover: Failover,
-    pub(crate) stop: Option<GracefulStop>,
-    closing: Option<closing::Closing>,
+    pub(crate) shutdown: shutdown::Shutdown,
     pub(crate) sealed_members: SealedMembers,
     pub(crate) writes: PendingWrites,
     pub(crate) fetches: Fetches,

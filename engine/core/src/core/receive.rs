@@ -72,7 +72,7 @@ impl Core {
             self.consensus.follow_sender(&received.head);
             return self.reject(MessageType::MsgAppendResponse, from, received.head.term, received.head.index);
         }
-        if let Some(stop) = self.stop.as_mut().filter(|_| kind == MessageType::MsgAppend as i32) {
+        if let Some(stop) = self.shutdown.graceful_stop_mut().filter(|_| kind == MessageType::MsgAppend as i32) {
             // Even if no entry is left, the message still brings the commit index.
             received.entries.truncate(stop.admit(&self.consensus, received.head.term, &received.entries));
         }

@@ -42,7 +42,7 @@ impl Core {
     pub(super) fn send_reports(&mut self) {
         let archive_position = self.snapshots.archive_position;
         let is_archived = self.archived_index.is_some() || archive_position.needs_log(&self.consensus);
-        let dropped = self.stop.as_ref().map(GracefulStop::dropped_command).unwrap_or_default();
+        let dropped = self.shutdown.graceful_stop().map(GracefulStop::dropped_command).unwrap_or_default();
         let ranking = &self.transfers.ranking;
         let traffic = TrafficReport {
             reaches: self.peers.reached_members(&self.local).collect(),

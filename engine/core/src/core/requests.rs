@@ -67,7 +67,7 @@ impl Core {
         self.prepare.return_held(&mut self.requests);
         self.deliver_held_answers();
         self.requests.end_all(error);
-        if let Some(token) = self.stop.as_mut().and_then(|stop| stop.take_token()) {
+        if let Some(token) = self.shutdown.graceful_stop_mut().and_then(|stop| stop.take_token()) {
             self.requests.answer(token, Err(error.clone()));
         }
         self.forwards.clear();

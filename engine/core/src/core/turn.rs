@@ -28,7 +28,7 @@ impl Core {
         let deadlines = [
             self.requests.next_deadline(),
             self.prepare.next_deadline(),
-            self.stop.as_ref().and_then(|stop| stop.next_deadline(&self.local)),
+            self.shutdown.graceful_stop().and_then(|stop| stop.next_deadline(&self.local)),
             self.commit_coalescer.next_due(),
             self.consensus.log().quota().throttled_until(),
             self.pipeline.delay.next_due(),
