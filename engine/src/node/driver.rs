@@ -129,13 +129,37 @@ struct Driver {
     own_files: OwnFiles,
     /// The snapshot request whose state is written, but includes a doubtful rejection (S17, divergence).
     delayed_snapshot: Option<u64>,
-    /// Set while a closing node waits for its commands or its open transaction: when it began to close, and its timeout.
-    draining: Option<(Instant, Duration)>,
-    /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
-    /// disk afterwards.
-    retiring: Option<(Instant, Duration)>,
-    /// Set if the node stops after this turn: the reason, and how long to wait for the disk.
-    stop: Option<(Result<()>, Duration)>,
+    phase: Phase,
+}
+
+/// How far the node has got in stopping. It only advances, and a failure leads straight to `Stopped`.
+enum Phase {
+    Running,
+    /// A closing node waits for its commands or its open transaction. `timeout` is that of the whole close.
+    Draining {
+        began: Instant,
+        timeout: Duration,
+    },
+    /// A closing node transfers leadership until a deadline. Afterwards it waits for the disk for `patience`.
+    Retiring {
+        until: Instant,
+        patience: Duration,
+    },
+    /// The node stops after this turn, and then waits for the disk for `patience`.
+    Stopped {
+        reason: Result<()>,
+        patience: Duration,
+    },
+}
+
+impl Phase {
+    fn is_retiring(&self) -> bool {
+        matches!(self, Phase::Retiring { .. })
+    }
+
+    fn is_stopped(&self) -> bool {
+        matches!(self, Phase::Stopped { .. })
+    }
 }
 
 /// A future that completes when all threads that outlived the node have exited.
@@ -287,9 +311,7 @@ impl Driver {
             backups: Default::default(),
             own_files: OwnFiles::default(),
             delayed_snapshot: None,
-            draining: None,
-            retiring: None,
-            stop: None,
+            phase: Phase::Running,
         };
         let born = if opened.created { "a new directory" } else { "its directory" };
         let build = if cfg!(debug_assertions) { " (development build)" } else { "" };
@@ -341,7 +363,7 @@ impl Driver {
         let mut frames = Vec::new();
         let mut left = Vec::new();
         let mut alarm = std::pin::pin!(tokio::time::sleep_until(self.next_tick));
-        while self.stop.is_none() {
+        while !self.phase.is_stopped() {
             if self.core.owes_entries() {
                 // Let the transport send its queued messages before the core produces more.
                 tokio::task::yield_now().await;
@@ -450,7 +472,7 @@ impl Driver {
             self.complete(completions);
         }));
         drop(ended);
-        self.stop = Some((Err(error), Duration::from_secs(5)));
+        self.phase = Phase::Stopped { reason: Err(error), patience: Duration::from_secs(5) };
     }
 
     fn feed_back(&mut self, feedback: Feedback) {
@@ -483,7 +505,7 @@ impl Driver {
             self.core.note_partial_message(peer);
         }
         self.core.tick();
-        if self.retiring.is_some() {
+        if self.phase.is_retiring() {
             self.core.transfer_before_close(false);
         }
         self.watch_members();
@@ -523,10 +545,21 @@ impl Driver {
         self.core.archived_index = next_index.map(|index| index.saturating_sub(1));
     }
 
+    /// A repeated close keeps the timeout of the first.
+    fn begin_close(&mut self, timeout: Duration) {
+        match self.phase {
+            Phase::Running => self.phase = Phase::Draining { began: Instant::now(), timeout },
+            Phase::Draining { .. } => {}
+            Phase::Retiring { .. } | Phase::Stopped { .. } => return,
+        }
+        self.check_files_before_close();
+        self.consider_retiring();
+    }
+
     /// Lets a closing node transfer leadership, once its open transaction has ended or has had its time (S36,
     /// transactions).
     fn consider_retiring(&mut self) {
-        let Some((began, timeout)) = self.draining else { return };
+        let Phase::Draining { began, timeout } = self.phase else { return };
         // The leadership transfer gets at most half of the timeout, and at most two election timeouts. The rest is for
         // waiting commands, the open transaction and the disk.
         let config = &self.options.config;
@@ -541,21 +574,21 @@ impl Driver {
             BeforeClose::Nothing => Instant::now(),
         };
         self.shared.inbox_state.close();
-        (self.draining, self.retiring) = (None, Some((until, rest.saturating_sub(began.elapsed()))));
+        self.phase = Phase::Retiring { until, patience: rest.saturating_sub(began.elapsed()) };
     }
 
     /// Stops a closing node once it is no longer the leader, no other voter is connected to take over, or the
     /// leadership transfer has timed out. Its files come last, so that a slow disk does not delay the transfer.
     fn consider_end(&mut self) {
         self.consider_retiring();
-        let Some((until, patience)) = self.retiring else { return };
+        let Phase::Retiring { until, patience } = self.phase else { return };
         let successor = peers::may_succeed(self.core.cluster(), self.options.node_id, &self.lanes);
         if self.core.is_leader() && successor && Instant::now() < until {
             return;
         }
         if let Some(patience) = self.patience_after_files(patience) {
             self.core.close();
-            self.stop = Some((Ok(()), patience));
+            self.phase = Phase::Stopped { reason: Ok(()), patience };
         }
     }
 
@@ -634,9 +667,9 @@ impl Driver {
         if actions.restored {
             self.sink.started(&self.addr);
         }
-        if let Some(why) = actions.stop {
-            let why = why.map_err(|error| of_directory(&self.directory, error));
-            self.stop.get_or_insert((why, Duration::from_secs(5)));
+        if let Some(reason) = actions.stop.filter(|_| !self.phase.is_stopped()) {
+            let reason = reason.map_err(|error| of_directory(&self.directory, error));
+            self.phase = Phase::Stopped { reason, patience: Duration::from_secs(5) };
         }
     }
 
@@ -665,7 +698,10 @@ impl Driver {
     /// Shuts the node down: completes all pending requests, waits for the disk until the deadline, and releases the
     /// port. Returns a future for any threads that missed the deadline and still hold the directory.
     async fn end(mut self, unseen: Vec<Input>, inbox_receiver: mpsc::UnboundedReceiver<Input>) -> Option<StillRunning> {
-        let (mut why, patience) = self.stop.take().unwrap_or((Ok(()), Duration::ZERO));
+        let (mut why, patience) = match &self.phase {
+            Phase::Stopped { reason, patience } => (reason.clone(), *patience),
+            _ => (Ok(()), Duration::ZERO),
+        };
         if let (Some(events), Err(error)) = (self.held_back.take(), &mut why) {
             let log_dir = self.directory.join(LOG_DIR);
             divergence::record_divergence(error, log_dir, self.lock.upgrade(), patience).await;

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::Driver;
 use crate::client;
@@ -94,13 +93,7 @@ impl Driver {
             #[cfg(test)]
             Input::Run(_, job) => job(),
             Input::Panicked(what) => self.core.fail(Error::unknown(ErrorCode::Internal, what)),
-            Input::Close(timeout) => {
-                if self.retiring.is_none() {
-                    self.check_files_before_close();
-                    self.draining.get_or_insert((Instant::now(), timeout));
-                    self.consider_retiring();
-                }
-            }
+            Input::Close(timeout) => self.begin_close(timeout),
         }
     }
 

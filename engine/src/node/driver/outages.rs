@@ -201,7 +201,7 @@ impl Driver {
     /// Reports changes in the other members' connectivity and speed. A closing node skips this, because the whole
     /// cluster may be shutting down.
     pub(super) fn watch_members(&mut self) {
-        if self.retiring.is_some() {
+        if self.phase.is_retiring() {
             return;
         }
         let tick = self.options.config.tick_interval;

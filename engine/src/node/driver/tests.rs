@@ -178,11 +178,11 @@ fn raft_hears_how_a_snapshot_fared_and_a_lost_one_does_not_end_the_node() {
             driver.turn(|driver| driver.receive(Incoming::SnapshotSent { to: 2, index: 50, result }, &mut Vec::new()));
             assert_eq!(next_for(&driver.core, 2), next);
         }
-        assert!(driver.stop.is_none());
+        assert!(!driver.phase.is_stopped());
         let meta = SnapshotMeta { has_file: true, ..SnapshotMeta::without_file(8, 2, ClusterState::default()) };
         let send = SnapshotSend { to: 2, meta: Arc::new(meta), message: Message::default(), purpose: None };
         driver.turn(|driver| driver.send_snapshot(send));
-        assert!(driver.stop.is_none(), "the state machine can write it again");
+        assert!(!driver.phase.is_stopped(), "the state machine can write it again");
     });
 }
 
@@ -285,9 +285,9 @@ fn a_leader_that_closes_waits_for_its_successor_as_long_as_there_may_be_one_and_
             let dir = tempfile::tempdir().unwrap();
             let (mut driver, _receiver) = driver(core(), &dir).await;
             driver.lanes.extend(connected.map(|peer| (peer, vec![Lane::Control])));
-            driver.retiring = Some((Instant::now() + time, Duration::ZERO));
+            driver.phase = Phase::Retiring { until: Instant::now() + time, patience: Duration::ZERO };
             driver.consider_end();
-            assert_eq!(driver.stop.is_some(), ends, "{story}");
+            assert_eq!(driver.phase.is_stopped(), ends, "{story}");
         });
     }
 }
@@ -382,6 +382,11 @@ fn a_closing_leader_retries_a_failed_transfer_with_another_voter() {
     });
 }
 
+fn retiring(driver: &Driver) -> Option<(Instant, Duration)> {
+    let Phase::Retiring { until, patience } = driver.phase else { return None };
+    Some((until, patience))
+}
+
 #[test]
 fn half_of_the_time_to_close_is_for_a_successor_and_the_rest_for_the_disk() {
     on_a_runtime(async {
@@ -390,13 +395,13 @@ fn half_of_the_time_to_close_is_for_a_successor_and_the_rest_for_the_disk() {
         let most = driver.options.config.election_timeout() * 2;
         for (timeout, for_the_disk) in [(most, most / 2), (most * 10, most * 9), (Duration::MAX, Duration::MAX - most)]
         {
-            driver.retiring = None;
+            driver.phase = Phase::Running;
             let began = Instant::now();
             driver.input(Input::Close(timeout));
-            let first = driver.retiring.unwrap();
+            let first = retiring(&driver).unwrap();
             assert!((for_the_disk.saturating_sub(began.elapsed())..=for_the_disk).contains(&first.1), "{timeout:?}");
             driver.input(Input::Close(Duration::ZERO));
-            assert_eq!(driver.retiring, Some(first), "closing goes on as it began");
+            assert_eq!(retiring(&driver), Some(first), "closing goes on as it began");
         }
     });
 }
@@ -415,7 +420,7 @@ fn what_the_core_had_taken_when_the_driver_broke_ends_once() {
         let mut ended = lock(&caller.0).clone();
         ended.sort_unstable();
         assert_eq!(ended, [1, 2]);
-        assert!(driver.stop.is_some_and(|(why, _)| why.is_err()));
+        assert!(matches!(driver.phase, Phase::Stopped { reason: Err(_), .. }));
     });
 }
 
