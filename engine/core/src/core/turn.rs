@@ -93,80 +93,15 @@ impl Core {
     pub fn poll(&mut self) -> Actions {
         self.settle_doubts();
         if self.local.failed.is_none() {
-            if known_bugs::on(Bug::CommitsEntriesOfOldTerms) && self.consensus.is_leader() {
-                self.consensus.commit_too_much();
-            }
-            if self.consensus.must_campaign_alone() && self.may_tick() {
-                self.consensus.campaign_alone();
-            }
-            if self.failover.is_turn_to_campaign(&self.local, &self.consensus, &self.writes) && self.may_campaign() {
-                self.failover.campaign(self.local.now, &mut self.consensus);
-            }
-            self.note_role();
-            self.update_archive_position();
-            // Reports precede raft's messages, because a leader reads them when it handles a response.
-            if std::mem::take(&mut self.are_reports_due) {
-                self.send_reports();
-            }
-            self.snapshots.cheaper_catch_up.end_waits(&self.local, &mut self.consensus);
-            self.set_up_cluster();
-            if let Some((data, origin)) = self.repairs.take_drained_repair(&self.local, &self.consensus) {
-                self.append_request(EntryKind::Repair, data, origin);
-            }
-            let mut entries = self.own_entries();
-            self.roll_calls.append_if_due(&self.local, &self.consensus, &self.peers, &mut entries);
-            self.append_own(entries);
-            self.observe_load();
-            self.send_session_commands();
-            self.flush_proposals();
-            self.run_prepare_step();
-            self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
-            // A Ready that was cut by size, or that changed the membership, is followed by another.
-            // The number of rounds is bounded.
-            for _ in 0..64 {
-                if !self.consensus.has_ready() {
-                    break;
-                }
-                self.handle_ready();
-                self.note_role();
-            }
-            self.consensus.release_payloads();
-            self.set_up_cluster();
-            self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
-            self.manage_disk();
-            self.feed_machine();
-            self.observe_load();
-            self.requests.end_graces_early(&self.local, &self.consensus, &self.peers, &self.pipeline);
-            let follows_log = self.follows_log();
-            self.queries.ask_machine(&self.local, &self.pipeline, &mut self.requests, &mut self.out, follows_log);
-            if self.send_session_commands() {
-                self.flush_proposals();
-            }
-            self.run_prepare_step();
-            self.advance_stop();
-            self.sealed_members.update(&self.local, &mut self.consensus, &self.peers);
-            if self.has_urgent_reports() {
-                self.send_reports();
-            }
-            self.consider_snapshot();
-            self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
-            self.fetches.fetch_wanted(&mut self.consensus, &mut self.pipeline, &mut self.out);
-            for message in self.commit_coalescer.take_due_commits(&self.local, &self.consensus) {
-                self.send_now(message);
-            }
-            self.time_disk_and_commands();
-            self.consensus.report_unsent();
-            self.announced_checks.update(&self.local, &self.peers, &mut self.out);
-            if let Some(budget) = &self.budget {
-                let Core { local, consensus, pipeline, requests, queries, prepare, .. } = &*self;
-                budget.report(usage(local, consensus, pipeline, requests, queries, prepare));
-            }
-            let limit = self.requests.forget_ended();
-            let is_pending = |request: &u64| self.requests.get(*request).is_some();
-            self.reads.forget(limit, is_pending);
-            self.queries.forget(limit, is_pending);
-            self.snapshots.forget(limit, is_pending);
-            self.consensus.log_mut().free_some();
+            self.update_role();
+            self.send_due_reports();
+            self.feed_consensus();
+            self.handle_readies();
+            self.use_committed_entries();
+            self.advance_stops();
+            self.start_io();
+            self.report_observations();
+            self.free_memory();
         }
         self.count_overload_timeouts();
         Actions { completions: self.requests.take_completions(), ..std::mem::take(&mut self.out) }
@@ -175,5 +110,115 @@ impl Core {
     /// Whether there is more work to do without further input.
     pub fn has_more(&self) -> bool {
         self.local.failed.is_none() && self.consensus.has_ready()
+    }
+
+    /// Starts an election if one is due, and notes the resulting role.
+    fn update_role(&mut self) {
+        if known_bugs::on(Bug::CommitsEntriesOfOldTerms) && self.consensus.is_leader() {
+            self.consensus.commit_too_much();
+        }
+        if self.consensus.must_campaign_alone() && self.may_tick() {
+            self.consensus.campaign_alone();
+        }
+        if self.failover.is_turn_to_campaign(&self.local, &self.consensus, &self.writes) && self.may_campaign() {
+            self.failover.campaign(self.local.now, &mut self.consensus);
+        }
+        self.note_role();
+    }
+
+    fn send_due_reports(&mut self) {
+        self.update_archive_position();
+        // Reports precede raft's messages, because a leader reads them when it handles a response.
+        if std::mem::take(&mut self.are_reports_due) {
+            self.send_reports();
+        }
+    }
+
+    /// Gives raft the entries and reads that have resulted from the inputs.
+    fn feed_consensus(&mut self) {
+        self.snapshots.cheaper_catch_up.end_waits(&self.local, &mut self.consensus);
+        self.set_up_cluster();
+        if let Some((data, origin)) = self.repairs.take_drained_repair(&self.local, &self.consensus) {
+            self.append_request(EntryKind::Repair, data, origin);
+        }
+        let mut entries = self.own_entries();
+        self.roll_calls.append_if_due(&self.local, &self.consensus, &self.peers, &mut entries);
+        self.append_own(entries);
+        self.observe_load();
+        self.send_session_commands();
+        self.flush_proposals();
+        self.run_prepare_step();
+        self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
+    }
+
+    /// Turns raft's output into writes, messages and committed entries.
+    fn handle_readies(&mut self) {
+        // A Ready that was cut by size, or that changed the membership, is followed by another.
+        // The number of rounds is bounded.
+        for _ in 0..64 {
+            if !self.consensus.has_ready() {
+                break;
+            }
+            self.handle_ready();
+            self.note_role();
+        }
+        self.consensus.release_payloads();
+    }
+
+    /// Passes the committed entries and the queries to the state machine. The steps that [`Core::feed_consensus`] has
+    /// also taken are repeated, because those entries and a new role can unblock them.
+    fn use_committed_entries(&mut self) {
+        self.set_up_cluster();
+        self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
+        self.manage_disk();
+        self.feed_machine();
+        self.observe_load();
+        self.requests.end_graces_early(&self.local, &self.consensus, &self.peers, &self.pipeline);
+        let follows_log = self.follows_log();
+        self.queries.ask_machine(&self.local, &self.pipeline, &mut self.requests, &mut self.out, follows_log);
+        if self.send_session_commands() {
+            self.flush_proposals();
+        }
+        self.run_prepare_step();
+    }
+
+    /// Advances the graceful stops of this node and of the other members.
+    fn advance_stops(&mut self) {
+        self.advance_stop();
+        self.sealed_members.update(&self.local, &mut self.consensus, &self.peers);
+        if self.has_urgent_reports() {
+            self.send_reports();
+        }
+    }
+
+    /// Starts the snapshot, writes, fetches and messages that the earlier phases have made due.
+    fn start_io(&mut self) {
+        self.consider_snapshot();
+        self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
+        self.fetches.fetch_wanted(&mut self.consensus, &mut self.pipeline, &mut self.out);
+        for message in self.commit_coalescer.take_due_commits(&self.local, &self.consensus) {
+            self.send_now(message);
+        }
+    }
+
+    /// Passes measurements and findings to the ranking, raft, the other members and the budget.
+    fn report_observations(&mut self) {
+        self.time_disk_and_commands();
+        self.consensus.report_unsent();
+        self.announced_checks.update(&self.local, &self.peers, &mut self.out);
+        if let Some(budget) = &self.budget {
+            let Core { local, consensus, pipeline, requests, queries, prepare, .. } = &*self;
+            budget.report(usage(local, consensus, pipeline, requests, queries, prepare));
+        }
+    }
+
+    /// Forgets the requests that have ended, and frees some of the log's memory.
+    fn free_memory(&mut self) {
+        let limit = self.requests.forget_ended();
+        let is_pending = |request: &u64| self.requests.get(*request).is_some();
+        self.reads.forget(limit, is_pending);
+        self.queries.forget(limit, is_pending);
+        self.snapshots.forget(limit, is_pending);
+        self.consensus.log_mut().free_some();
     }
 }
