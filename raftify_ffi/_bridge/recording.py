@@ -56,10 +56,6 @@ class Recording(msgspec.Struct):
         """Returns the library format of the entry at this index."""
         return max((format for since, format in self.formats if since < index), default=1)
 
-    async def activated_hash(self, index: int) -> str:
-        """Returns the hash of the version that the entry at this index activates, or `""`."""
-        return next((change.hash for change in self.changes if change.index == index), "")
-
     def state(self) -> Iterator[bytes]:
         """Yields the snapshot's state in chunks."""
         offset = 0

@@ -126,12 +126,12 @@ class Limit:
 class Limits:
     """The limits of one node's state."""
 
-    def __init__(self, state: State, size: Size) -> None:
+    def __init__(self, state: State, size: Size, on_quota_change: Callable[[str, int | None, int], None]) -> None:
+        """`on_quota_change` gets a prefix, its new quota, and the index of the latest change to any of them."""
         self._state, self._size = state, size
         self.eviction = Eviction(self.of, state.evictable)
         self.make_room = self.eviction.make_room
-        #: Called with a prefix, its new quota, and the index of the latest change to any of them.
-        self.on_quota_change: Callable[[str, int | None, int], None] = lambda prefix, quota, index: None
+        self._on_quota_change = on_quota_change
         #: The prefixes whose quotas were read last, their `changed_at`, and those quotas by `Limit.start`.
         self._read_from: Prefixes | None = None
         self._changed_at = 0
@@ -141,6 +141,11 @@ class Limits:
         self._least_room = 0
         #: The last result of `State.burst_factor`, and the quota and the step of the size at which it was read.
         self._burst_factor, self._burst_factor_at = 0.0, (0, 0)
+
+    def release_state(self) -> None:
+        """Drops all references to the application's data. The limits are never used again."""
+        self.eviction.forget_sweeps()
+        self._read_from = None
 
     @property
     def prefixes(self) -> Prefixes | None:
@@ -156,7 +161,7 @@ class Limits:
             limits = prefixes.quotas.limits if prefixes else {}
             before, self._quotas = self._quotas, {f"{prefix}:": quota for prefix, quota in limits.items()}
             for start in sorted({start for start, _ in before.items() ^ self._quotas.items()}):
-                self.on_quota_change(start[:-1], self._quotas.get(start), changed_at)
+                self._on_quota_change(start[:-1], self._quotas.get(start), changed_at)
             ledger.by_prefix = {start: size for start, size in ledger.by_prefix.items() if start in self._quotas}
             self._rooms, ledger.changed = {}, set(ledger.by_prefix)
         return self._quotas

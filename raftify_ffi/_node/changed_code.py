@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from .._apply.faults import LocalFault
 from .._bridge.stored_version import stored_version
-from .._errors import RaftError, WrongDirectory
+from .._errors import RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.node_status import NativeStatus
 from .._model.config import Config
@@ -21,6 +20,7 @@ from .._replicated.api.nodes import (
     Action,
     Announcement,
     ClusterView,
+    CodeChecks,
     Machine,
     MemberDifferences,
     Outcome,
@@ -46,16 +46,14 @@ from .._replicated.formats import CARRY_OVER_FORMAT
 from .._util.threads import in_thread
 from .running import RunningNode
 
-_POLL_INTERVAL_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 _LEADER_POLL_INTERVAL_S: Final = 0.01
 _RECORD_CHECK_INTERVAL_S: Final = 5.0
 #: The engine replaces this index by the end of its log.
 _END_OF_LOG: Final = 1 << 62
 
 
-async def open_code_watch(
-    node_id: int, machine: Machine, directory: Path, config: Config, stop: Callable[[Exception], None]
-) -> CodeWatch | None:
+async def open_code_watch(node_id: int, machine: Machine, directory: Path, config: Config) -> CodeWatch | None:
     """Returns None if the application has no commands of its own. Called before the engine opens the directory.
 
     Raises `WrongDirectory` if this release must not follow the last one.
@@ -72,27 +70,22 @@ async def open_code_watch(
     refuses = config.changed_code == "refuse"
     record = Record(directory, contents, release, refuses=refuses, accept_code=config.accept_code or "")
 
-    watch = CodeWatch(node_id, machine, record, stop)
+    watch = CodeWatch(node_id, machine, record)
     if failures:
         watch.set_report("inspection", uninspectable_text(failures), is_error=False)
     if refuses:
         stored = await in_thread(lambda: stored_version(machine, str(directory)))
         check_directory(record, stored.number, stored.hash, stored.snapshot_index)
-    machine.code_checks = watch
     return watch
 
 
-class CodeWatch:
-    """Compares one node's release with those that ran here before, and with those of the other members.
+class CodeWatch(CodeChecks):
+    """Compares one node's release with those that ran here before, and with those of the other members."""
 
-    It implements the machine's `CodeChecks`.
-    """
-
-    def __init__(self, node_id: int, machine: Machine, record: Record, stop: Callable[[Exception], None]) -> None:
+    def __init__(self, node_id: int, machine: Machine, record: Record) -> None:
         self._node_id = node_id
         self._machine = machine
         self._node: RunningNode | None = None
-        self.stop = stop
 
         self.record = record
         self.directory = record.file.parent
@@ -100,45 +93,14 @@ class CodeWatch:
         self.release = record.policy.release
         self._announced = Announcement(self.release, record.start).encode(self.policy.accept_code)
 
-        #: Whether the node has yet to pass the comparison with its cluster.
-        self.needs_cluster = False
-        #: Whether another member's release is the reason.
-        self._waits_for_member = False
-        #: The last index that an earlier run may have applied with another release.
-        self.replays_until = 0
+        #: Whether another member's release is the reason for `needs_cluster`.
+        self.waits_for_member = False
         self.replayed = ReplayedChanges(record)
-        #: The index at which `ReplayCheck` has reported other hashes, or 0.
-        self.differing_index = 0
-        #: Called with the index of each entry up to `replays_until`.
-        self.on_replay: Callable[[int], None] = lambda index: None
-        #: Called periodically while the node runs.
-        self.on_poll: Callable[[], None] = lambda: None
 
         #: The parts of the status's texts, by their keys and by whether they are errors.
         self._reports: dict[tuple[str, bool], str] = {}
         self._published = {False: "", True: ""}
         self._logged: set[str] = set()
-
-    @property
-    def has_rewritten_history(self) -> bool:
-        if self._is_after_snapshot(self.replayed.unchecked_until):
-            return True
-        if self.differing_index:
-            return self._is_after_snapshot(self.differing_index)
-        return self.replayed.has_rewritten_history
-
-    def _is_after_snapshot(self, index: int) -> bool:
-        if not index:
-            return False
-        status = self._status()
-        return status is None or status.snapshot_index < index
-
-    @property
-    def allows_final_snapshot(self) -> bool:
-        if self._node is not None and self._node.has_invalid_state():
-            return False
-        # Without a snapshot, the previous code can still rebuild the state that was acknowledged.
-        return not (self.has_rewritten_history or self._waits_for_member)
 
     # ---- the node's life ---------------------------------------------------------------------------------------------
 
@@ -163,17 +125,11 @@ class CodeWatch:
         self.replays_until = self.record.replays_until
         self._save()
 
-    async def watch(self) -> None:
-        """Keeps the reports up to date until it is cancelled."""
-        while self._node is not None:
-            if self.needs_cluster and self._machine.has_begun:
-                try:
-                    self._compare_once_led(self._machine.interface.version)
-                except WrongDirectory as error:
-                    return self.stop(error)
-            self._report_changes()
-            self.on_poll()
-            await asyncio.sleep(_POLL_INTERVAL_S)
+    def poll(self) -> None:
+        """Brings the reports up to date. Raises `WrongDirectory` if the node must stop."""
+        if self.needs_cluster and self._machine.has_begun:
+            self._compare_once_led(self._machine.interface.version)
+        self._report_changes()
 
     async def keep_record(self) -> None:
         """Writes the record again whenever it is lost, until this is cancelled (S51, own files)."""
@@ -253,7 +209,7 @@ class CodeWatch:
 
             self._compare_with_cluster(status, version)
             if self.needs_cluster:
-                await asyncio.sleep(_POLL_INTERVAL_S if self._waits_for_member else _LEADER_POLL_INTERVAL_S)
+                await asyncio.sleep(POLL_INTERVAL_S if self.waits_for_member else _LEADER_POLL_INTERVAL_S)
 
     def _compare_once_led(self, version: int) -> None:
         """Until there is a leader, the node may know only the members of its snapshot."""
@@ -291,7 +247,7 @@ class CodeWatch:
             self._save()
             raise conflicts[cause]
 
-        self._waits_for_member = cause is not None
+        self.waits_for_member = cause is not None
         text = "" if cause is None else waiting_text(cause, is_connected=cause in starts)
         self.set_report("comparison", text, is_error=True)
         if outcome is Outcome.PASS:
@@ -314,13 +270,10 @@ class CodeWatch:
     def check_replay(self, name: str, index: int) -> None:
         if self.replayed.add_command(name, self._machine.interface.version, index):
             self._report_changes()
-        self.on_replay(index)
 
     def check_activation(self, version: int, index: int) -> None:
         self.replayed.add_activation(version, index)
         self._report_changes()
-        if index <= self.replays_until:
-            self.on_replay(index)
 
     def record_activation(self, version: int, index: int, *, has_failed: bool) -> None:
         self.record.record_activation(version, index, has_failed=has_failed)

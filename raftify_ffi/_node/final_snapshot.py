@@ -9,11 +9,11 @@ from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode, NodeRequest
 from .._model.status import Role
 from .._replicated.api.nodes import Machine
-from .changed_code import CodeWatch
+from .release_checks import ReleaseChecks
 from .running import RunningNode
 
 
-async def take_final_snapshot(node: RunningNode, machine: Machine, code: CodeWatch | None, limit: float) -> bool:
+async def take_final_snapshot(node: RunningNode, machine: Machine, checks: ReleaseChecks | None, limit: float) -> bool:
     """Stops storing commands, applies those in the log, and takes a snapshot, all within `limit` seconds.
 
     Returns whether a snapshot now covers every command in the log.
@@ -27,7 +27,7 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, code: CodeWat
 
     deadline = time.monotonic() + limit
     failure = await _attempt(node, NativeNode.prepare_stop, deadline)
-    if code is not None and code.has_rewritten_history:  # the stop may have begun before the replay
+    if checks is not None and checks.replay.has_rewritten_history:  # the stop may have begun before the replay
         return False
 
     # Even a snapshot that lacks the last commands shortens the next start.

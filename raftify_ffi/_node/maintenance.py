@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from .._errors import RaftError
@@ -16,11 +15,11 @@ from .._replicated.api.nodes import Machine
 from .._replicated.formats import NEWEST_FORMAT
 from .._util.cancel_scope import cancel_all
 from .alarm_clock import AlarmClock
-from .changed_code import CodeWatch
 from .eviction import evict
 from .initial_state import propose_initial_state
 from .leadership import Member
 from .node_caller import NodeCaller
+from .release_checks import ReleaseChecks
 from .running import RunningNode
 from .size_monitor import monitor_size
 from .unreported_time import UnreportedTime
@@ -34,35 +33,27 @@ async def run_maintenance(
     caller: NodeCaller,
     node: RunningNode,
     machine: Machine,
-    code: CodeWatch | None,
+    checks: ReleaseChecks | None,
     unreported: UnreportedTime | None,
 ) -> None:
     """Runs the background work until the node stops."""
-    machine.limits.on_quota_change = partial(_audit_quota, raft.node_id, node.status().last_index)
     spawn = node.tasks.spawn
     tasks = [
-        spawn("size_monitor", f"the size monitor of {node.name}", monitor_size(node, machine.size)),
+        spawn("size_monitor", f"the size monitor of {node.name}", monitor_size(node, machine)),
         spawn("eviction", f"the eviction of {node.name}", evict(raft, caller, machine, node.tasks)),
     ]
     if unreported is not None:
         clock = AlarmClock(raft, caller, machine, node.tasks, unreported, caller.caught_up)
         tasks.append(spawn("alarms", f"the alarm clock of {node.name}", clock.run()))
-    if code is not None:
-        tasks.append(spawn("code_comparison", f"the code comparison of {node.name}", code.watch()))
-        tasks.append(spawn("code_record", f"the check of the code record of {node.name}", code.keep_record()))
+    if checks is not None:
+        tasks.append(spawn("code_comparison", f"the code comparison of {node.name}", checks.watch()))
+        tasks.append(spawn("code_record", f"the check of the code record of {node.name}", checks.code.keep_record()))
     try:
         await propose_initial_state(raft, caller, machine, node.tasks)
         _allow_new_format(node, machine)
         await _take_required_snapshots(caller, node, machine)
     finally:
         await cancel_all(tasks)
-
-
-def _audit_quota(node_id: int, replayed_until: int, prefix: str, quota: int | None, index: int) -> None:
-    """A prefix quota is changed by an ordinary command, so the engine's audit log does not see it."""
-    if index > replayed_until:
-        change = "removed" if quota is None else f"set to {quota:,} bytes"
-        NodeLog(node_id).info("audit: the quota of the prefix %r was %s at index %d", prefix, change, index)
 
 
 def _allow_new_format(node: RunningNode, machine: Machine) -> None:

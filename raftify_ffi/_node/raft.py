@@ -376,7 +376,7 @@ class Raft(Generic[S]):
         tasks = []
         if self._machine is not None:
             work = run_maintenance(
-                self, self._caller, node, self._machine, lifecycle.host.code, lifecycle.host.unreported
+                self, self._caller, node, self._machine, lifecycle.host.checks, lifecycle.host.unreported
             )
             tasks.append(node.spawn("maintenance", "the maintenance", work))
         if self.config.replace_lost_voters is not None:
@@ -600,7 +600,7 @@ class Raft(Generic[S]):
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
         if node.was_held_back and node.has_invalid_state():
             raise NotLeader(f"{node.name} cannot serve requests: {node.status().error}", retryable=True)
-        if node.awaits_replay_check and not node.caught_up:
+        if not node.caught_up and self._lifecycle is not None and self._lifecycle.host.awaits_replay_check:
             text = f"{node.name} has not passed the check of this release's replay; wait until it is ready"
             raise NotLeader(text, retryable=True)
         machine = self._caller.machine

@@ -27,7 +27,6 @@ from .._replicated.api.nodes import (
     STATE_HASHES_FILE,
     Action,
     CannotCheck,
-    DryRun,
     HashComparison,
     HashedSlice,
     Likeness,
@@ -35,9 +34,11 @@ from .._replicated.api.nodes import (
     Occasion,
     Pair,
     ReleaseIds,
+    ReplayChecks,
     ReplayDifference,
     StateHashes,
     difference_text,
+    first_difference,
     unchecked_text,
 )
 from .._util.allocator import release_free_memory
@@ -52,11 +53,8 @@ _DIFFERENCE_REPORT: Final = "differing replay"
 _UNCHECKED_REPORT: Final = "unchecked replay"
 
 
-class ReplayCheck:
-    """Compares a replay with the hashes of earlier runs, and records those of this run.
-
-    It implements the machine's `Checkpoints`.
-    """
+class ReplayCheck(ReplayChecks):
+    """Compares a replay with the hashes of earlier runs, and records those of this run."""
 
     def __init__(self, node: RunningNode, machine: Machine, code: CodeWatch) -> None:
         """Blocks on disk I/O."""
@@ -78,7 +76,10 @@ class ReplayCheck:
         self._last_index = 0
         self._slices = self._slices_to_check()
         self._comparison = HashComparison(machine, self._slices)
-        code.replayed.checked_index = self._slices[0].index if any(one.is_last for one in self._slices) else 0
+        if any(one.is_last for one in self._slices):
+            code.replayed.set_checked_index(self._slices[0].index)
+        #: The index at which other hashes were reported, or 0.
+        self._differing_index = 0
         #: The end of the entries that were reported as unchecked, or 0.
         self._unchecked_until = 0
         #: Whether the dry run has failed for a reason that need not affect the node's own replay.
@@ -151,7 +152,7 @@ class ReplayCheck:
         try:
             with ExitStack() as files:
                 recording = await self._copy_log(files)
-                return await DryRun(self._machine.blank_copy(), recording).first_difference(self._slices)
+                return await first_difference(self._machine.blank_copy(), recording, self._slices)
         except Exception as error:  # only other hashes are evidence against a release
             self._node.log.warning("the dry run failed, so only the node's own replay is checked: %s", text_of(error))
             self._lacks_dry_run = not isinstance(error, CannotCheck)
@@ -177,7 +178,7 @@ class ReplayCheck:
 
         self._code.set_report(_DIFFERENCE_REPORT, text, is_error=action is Action.REPORT)
         if action is Action.REPORT:
-            self._code.differing_index = difference.recorded.index
+            self._differing_index = difference.recorded.index
         else:
             self._hashes.clear()
 
@@ -186,11 +187,30 @@ class ReplayCheck:
     def begin(self, snapshot_index: int) -> None:
         """Called when the engine has opened the directory, before anything is applied."""
         self._restored_index = snapshot_index
-        self._machine.checkpoints = self if self._slices else None
-        self._machine.on_digest = self._record
-        self._code.on_replay = self._note_replayed
-        self._code.on_poll = self._record_compared_pass
-        self._node.awaits_replay_check = self._lacks_dry_run
+        self.is_comparing = bool(self._slices)
+
+    @property
+    def may_refuse_state(self) -> bool:
+        """Whether a difference would still stop the node, and no dry run has looked for one."""
+        return self._lacks_dry_run and self.is_comparing
+
+    @property
+    def has_rewritten_history(self) -> bool:
+        """Whether the state may differ from what was acknowledged, and the previous release could still restore it."""
+        replayed = self._code.replayed
+        if self._is_after_snapshot(replayed.unchecked_until):
+            return True
+        if self._differing_index:
+            return self._is_after_snapshot(self._differing_index)
+        return replayed.has_rewritten_history
+
+    def _is_after_snapshot(self, index: int) -> bool:
+        if not index:
+            return False
+        try:
+            return self._node.native.status().snapshot_index < index
+        except RaftError:  # it has stopped
+            return True
 
     def is_checkpoint(self, index: int) -> bool:
         next_index = self._comparison.next_index
@@ -202,7 +222,7 @@ class ReplayCheck:
             difference = await self._comparison.compare(index)
         except Exception as error:
             self._end_comparison()
-            self._code.replayed.checked_index = self._restored_index
+            self._code.replayed.set_checked_index(self._restored_index)
             self._report_unchecked(restored_index + 1, f"the check failed ({text_of(error)})")
             return
 
@@ -214,8 +234,7 @@ class ReplayCheck:
 
     def _end_comparison(self) -> None:
         self._comparison.cancel()
-        self._machine.checkpoints = None
-        self._node.awaits_replay_check = False
+        self.is_comparing = False
 
     def note_restore(self, index: int) -> None:
         """Called when the engine asks for the restore of a snapshot."""
@@ -226,13 +245,13 @@ class ReplayCheck:
             return  # the snapshot is that of this node's own replay
 
         self._end_comparison()
-        self._code.replayed.checked_index = index
-        self._code.differing_index = 0
+        self._code.replayed.set_checked_index(index)
+        self._differing_index = 0
         self._code.set_report(_DIFFERENCE_REPORT, "", is_error=True)
         self._code.set_report(_UNCHECKED_REPORT, "", is_error=False)
 
-    def _note_replayed(self, index: int) -> None:
-        if index > self._code.replayed.checked_index and not self._unchecked_until:
+    def note_replayed(self, index: int) -> None:
+        if self._code.replayed.is_unchecked(index) and not self._unchecked_until:
             self._report_unchecked(index, "no recorded comparison of the whole state follows them")
 
     def _report_unchecked(self, first_index: int, reason: str) -> None:
@@ -240,14 +259,14 @@ class ReplayCheck:
         text = unchecked_text(first_index, self._unchecked_until, reason)
         self._code.set_report(_UNCHECKED_REPORT, text, is_error=False)
 
-    def _record(self, cursor: bytes, digest: StateDigest) -> None:
+    def record_digest(self, cursor: bytes, digest: StateDigest) -> None:
         if not cursor:
             self._begin_pass()
         hashes = self._pending or self._hashes
 
         # The hashes of a mere replay, or of a rewritten state, would count against the release that is right.
         has_own_entries = self._machine.index > max(self._restored_index, self._code.replays_until)
-        if not has_own_entries or self._code.has_rewritten_history:
+        if not has_own_entries or self.has_rewritten_history:
             hashes.abandon_pass()
             return
 
@@ -257,13 +276,13 @@ class ReplayCheck:
             self.writer.write_soon()
 
     def _begin_pass(self) -> None:
-        self._record_compared_pass()
+        self.record_compared_pass()
         if not self._code.may_be_canary():
             self._pending = None
         elif self._pending is None:
             self._pending = StateHashes()
 
-    def _record_compared_pass(self) -> None:
+    def record_compared_pass(self) -> None:
         """Records the pending pass once it has compared this node, unless that could still hold it back."""
         if self._pending is None:
             return

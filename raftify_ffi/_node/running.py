@@ -60,8 +60,6 @@ class RunningNode:
         self.caught_up = False
         #: Whether the engine has ever held this node back. If not, `stale_read` need not read the status.
         self.was_held_back = False
-        #: Whether the state comes from a replay that no dry run has checked, and that may yet be refused (S47).
-        self.awaits_replay_check = False
         #: False once the node has begun its final snapshot.
         self.accepts_proposals = True
         #: The error that has stopped the node. It is known before shutdown is complete.

@@ -162,12 +162,12 @@ class Shutdown:
         self.begin_close(limit)
 
     async def _final_snapshot(self, machine: Machine, limit: float) -> None:
-        code = self._host.code
-        is_allowed = code is None or code.allows_final_snapshot
+        checks = self._host.checks
+        is_allowed = checks is None or checks.allows_final_snapshot
         if is_allowed and not self.is_requested:
-            self._snapshot_covers_log = await take_final_snapshot(self._node, machine, code, limit)
+            self._snapshot_covers_log = await take_final_snapshot(self._node, machine, checks, limit)
 
-        if code is not None and not self.is_requested and code.has_rewritten_history:
+        if checks is not None and not self.is_requested and checks.replay.has_rewritten_history:
             self._node.log.warning(
                 "stopping without a final snapshot, so that the previous code and environment can still rebuild the "
                 "acknowledged state. The next start replays the log; resolve the reported error before you change a "
@@ -255,14 +255,14 @@ class Shutdown:
     def _record_last_command(self, applier: Applier) -> None:
         """Records up to which index the code of a `Replicated` class has run."""
         host = self._host
-        if host.code is None or host.machine is None or self._is_released:
+        if host.checks is None or host.machine is None or self._is_released:
             return
 
         # Otherwise other members may have applied the rest of this node's log.
         knows_last_command = self._snapshot_covers_log or not self._node.status().peers
         if knows_last_command:
             # The machine's index omits the entries that it could not decode.
-            host.code.end(max(host.machine.index, applier.applied_index))
+            host.checks.code.end(max(host.machine.index, applier.applied_index))
 
     async def end(self, error: RaftError | None) -> None:
         """Closes the store, leaves the bridge and notifies the waiters. This also ends a node that failed to open."""

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from functools import partial
 from typing import Final
 
 from .._ffi.logs import NodeLog
 from .._model.quota import WARNING_FRACTION, quota_warning
-from .._replicated.api.nodes import TIME_SHARE, StateSize
+from .._replicated.api.nodes import TIME_SHARE, Machine
 from .running import RunningNode
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.
@@ -26,15 +25,15 @@ _QUOTA_INTERVAL_S: Final = 0.25
 _WARNING_INTERVAL_S: Final = 300.0
 
 
-async def monitor_size(node: RunningNode, size: StateSize) -> None:
+async def monitor_size(node: RunningNode, machine: Machine) -> None:
     """Runs until it is cancelled."""
+    size = machine.size
     saved, saved_at = _MAX_SAVED_S, time.monotonic()
     read_at = warned_at = -_WARNING_INTERVAL_S
     is_fast = is_full = False
     failed_walks = 0
     written, written_at = size.written, saved_at
-    size.refresh_limit = partial(_read_quota, node, size)
-    size.refresh_limit()
+    machine.host.refresh_quota()
     while True:
         await size.changed.wait()
         await asyncio.sleep(_FAST_PAUSE_S if is_fast else _SLOW_PAUSE_S)
@@ -56,7 +55,7 @@ async def monitor_size(node: RunningNode, size: StateSize) -> None:
         failed_walks = size.failed_walks
         if now - read_at >= _QUOTA_INTERVAL_S:
             read_at = now
-            size.refresh_limit()
+            machine.host.refresh_quota()
         node.report_state_size()  # with the room, which depends on that limit
         if size.is_current:
             node.tasks.succeeded("size_monitor")
@@ -72,8 +71,3 @@ async def monitor_size(node: RunningNode, size: StateSize) -> None:
             if quota is not None and (text := quota_warning(estimate, quota.limit, quota.enforced, node.addr)):
                 warned_at = now
                 NodeLog(node.node_id).warning(text)
-
-
-def _read_quota(node: RunningNode, size: StateSize) -> None:
-    quota = node.status().quota
-    size.set_limit(None if quota is None else quota.limit, quota is not None and quota.enforced)

@@ -146,10 +146,10 @@ class Startup:
         raise node.closed_during_startup()
 
     async def _check_replay(self, directory: Path) -> None:
-        replay = self._host.replay
-        if replay is not None and replay.needs_dry_run:
+        checks = self._host.checks
+        if checks is not None and checks.replay.needs_dry_run:
             self._conflict.check_free(directory)  # a node that stops gracefully leaves nothing to replay
-            await replay.dry_run(lambda: self._shutdown.is_requested)
+            await checks.replay.dry_run(lambda: self._shutdown.is_requested)
 
     async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> NativeNode:
         node = self._node

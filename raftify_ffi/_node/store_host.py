@@ -11,7 +11,6 @@ from typing import Final
 
 from .._apply.applier import Applier
 from .._apply.byte_store import ByteStore
-from .._apply.faults import LocalFault
 from .._apply.queries import Queries
 from .._apply.query_line import Ticket
 from .._apply.query_threads import QueryThreads
@@ -39,12 +38,11 @@ from .._model.store_interface import Host, Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
-from .._util.threads import in_thread
-from .changed_code import CodeWatch, open_code_watch
+from .class_host import ClassHost
 from .leader_contact import LeaderContact
 from .readiness import watch_readiness
 from .rebuild import Rebuild
-from .replay_check import ReplayCheck
+from .release_checks import ReleaseChecks
 from .running import RunningNode
 from .store_reports import StoreReports
 from .switch_check import check_until_switch
@@ -52,7 +50,6 @@ from .unreported_time import UnreportedTime
 
 #: The library format of a store that declares none.
 _FIRST_FORMAT: Final = 1
-_STATUS_POLL_S: Final = 0.01
 
 #: The `index` of a query's record if it has no deadline.
 _NO_WAIT_LIMIT: Final = 2**64 - 1
@@ -76,8 +73,7 @@ class StoreHost:
         self.store = store
         #: The state machine of a `Replicated` class, and the checks of its code.
         self.machine = machine
-        self.code: CodeWatch | None = None
-        self.replay: ReplayCheck | None = None
+        self.checks: ReleaseChecks | None = None
         #: The time for the alarms, if the class sets any.
         self.contact: LeaderContact | None = None
         self.unreported: UnreportedTime | None = None
@@ -109,12 +105,11 @@ class StoreHost:
             settings["applied_index"] = await self._open_durable_store(directory)
 
         if self.machine is not None:
-            node_id = self._node.node_id
-            self.code = await open_code_watch(node_id, self.machine, directory, self._config, self._store_failed)
-            if self.code is not None:
-                settings |= self.code.settings()
-                self.replay = await in_thread(partial(ReplayCheck, self._node, self.machine, self.code))
-                settings |= self.replay.settings()
+            self.checks = await ReleaseChecks.open(
+                self._node, self.machine, directory, self._config, self._store_failed
+            )
+        if self.checks is not None:
+            settings |= self.checks.settings()
         return settings
 
     async def _open_durable_store(self, directory: Path) -> int:
@@ -149,10 +144,11 @@ class StoreHost:
         node = self._node
         self._reports.node_opened()
         status = native.status()
-        if self.code is not None:
-            self.code.begin(node, status.held_index, status.snapshot_index)
-        if self.replay is not None:
-            self.replay.begin(status.snapshot_index)
+        if self.checks is not None:
+            self.checks.begin(status.held_index, status.snapshot_index)
+        if self.machine is not None:
+            last_index = max(status.held_index, status.snapshot_index)
+            self.machine.attach(ClassHost(node, native, self.machine, self.checks, last_index))
 
         if self.machine is not None and any(self.machine.facts.timed.values()) and node.directory is not None:
             self.contact = LeaderContact(node, self.machine, Path(node.directory))
@@ -177,9 +173,6 @@ class StoreHost:
             scheduler = applier.scheduler
             patience = hung_program_of(self._config)
             scheduler.read_on(QueryThreads(patience, scheduler.postpone_queries, node.explain, node.log))
-        if self.machine is not None:
-            self.machine.repair_index = native.repair_index
-            self.machine.activation.activated_hash = partial(_activated_hash, native)
         self._queries = Queries(native, self.store.query, applier, node.log)
         return applier
 
@@ -244,10 +237,15 @@ class StoreHost:
             applier.put(SnapshotRequest(record.token, record.index))
         elif record.kind == EVENT_RESTORE:
             applier.put(RestoreRequest(record.token, record.index))
-            if self.replay is not None:
-                self.replay.note_restore(record.index)
+            if self.checks is not None:
+                self.checks.replay.note_restore(record.index)
         elif record.kind == EVENT_DIGEST:
             applier.put(DigestRequest(record.token, record.index, record.data))
+
+    @property
+    def awaits_replay_check(self) -> bool:
+        """Whether the state comes from a replay that no dry run has checked, and that may yet be refused (S47)."""
+        return self.checks is not None and self.checks.replay.may_refuse_state
 
     def shares(self) -> list[ShareStatus]:
         """Returns the shares of memory and disk that the engine does not know."""
@@ -297,17 +295,9 @@ class StoreHost:
 
         for task in self._background:
             task.cancel()
+        if self.machine is not None:
+            self.machine.detach()
         await self.store.close()
         self._node.closed_store = self.store
-        if self.replay is not None:
-            await self.replay.writer.close()
-
-
-async def _activated_hash(native: NativeNode, index: int) -> str:
-    """Returns the hash of the version that an entry has activated. The status may lag behind the store's request."""
-    try:
-        while (versions := native.status().versions).since_index < index:  # noqa: ASYNC110
-            await asyncio.sleep(_STATUS_POLL_S)
-    except RaftError as error:  # this must not count as a failed activation
-        raise LocalFault(f"cannot read the activation at index {index}: {error}") from error
-    return versions.hashes.get(index, "")
+        if self.checks is not None:
+            await self.checks.close()

@@ -5,8 +5,8 @@ from __future__ import annotations
 import hashlib
 import sys
 import time
-from collections import deque
 from collections.abc import Callable
+from contextlib import aclosing
 from typing import Any
 
 import msgspec
@@ -15,6 +15,7 @@ from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._errors import Refused
+from .._replicated.api.nodes import LogReplay, ReplayedEntry, UnsupportedEntry
 from ._alone import Alone
 from ._peak_memory import peak_memory, reset_peak_memory
 from ._states import State
@@ -62,23 +63,20 @@ class Replayed(msgspec.Struct):
 
 
 async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed:
-    alone, done = Alone(factory(), request.recording.version), Replayed()
-    if alone.machine is not None:
-        alone.machine.activation.activated_hash = request.recording.activated_hash
+    alone, done = Alone(factory()), Replayed()
+    replay = LogReplay(alone.store, request.recording)
     await alone.must_be_empty()
-    if reason := alone.lacks(request.recording.version):
-        done.stopped = reason
+    done.stopped = replay.obstacle_at(sys.maxsize)
+    if done.stopped:
         return done
-    if (format := request.recording.format_at(sys.maxsize)) > alone.store.format:
-        done.stopped = f"the log uses library format {format}, but this store only supports {alone.store.format}"
+
+    try:
+        await replay.restore()
+    except Exception as error:
+        done.stopped = f"the snapshot at index {request.recording.index} cannot be restored: {text_of(error)}"
         return done
-    if request.recording.snapshot >= 0:
-        try:
-            await alone.restore(request.recording.state())
-        except Exception as error:
-            done.stopped = f"the snapshot at index {request.recording.index} cannot be restored: {text_of(error)}"
-            return done
-    await _replay(alone, request, done)
+
+    await _Observer(alone, request, done).follow(replay)
     if alone.machine is not None and not done.stopped:
         done.version, done.newest = alone.versions()
         if request.until == request.recording.count and not request.details:
@@ -95,71 +93,110 @@ async def _activate(alone: Alone, done: Replayed) -> None:
         done.activation_peak_memory = peak_memory()
 
 
-async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
-    outcomes = bytearray()
-    wanted = set(request.states_at)
-    changes = deque(request.recording.changes)
+class _Observer:
+    """Notes in `done` what a request asks about a replay."""
 
-    async def record_state(number: int) -> None:
-        if number not in wanted or done.stopped:
-            return
-        done.states.append(hashlib.sha256(repr(await _state_of(alone)).encode("utf-8", "replace")).digest())
-        if alone.machine is not None:
-            done.digests.append(await alone.digest())
+    def __init__(self, alone: Alone, request: ReplayLog, done: Replayed) -> None:
+        self._alone = alone
+        self._request = request
+        self._done = done
+        self._wanted_states = set(request.states_at)
+        self._outcomes = bytearray()
+        #: The number of commands that were applied.
+        self._count = 0
+        #: The state after the last command but one, if the request asks for details.
+        self._state_before_last: State = {}
 
-    async def activate_before(index: int) -> None:
-        while changes and changes[0].index < index and not done.stopped:
-            change = changes.popleft()
-            alone.format = request.recording.format_at(change.index)
-            if reason := await alone.enter(change.index, change.number):
-                done.stopped, done.index, done.command = reason, change.index, b""
+    async def follow(self, replay: LogReplay) -> None:
+        request, done = self._request, self._done
+        await self._observe_state()
+        if request.details and not request.until:
+            done.changed = await _state_of(self._alone)
 
-    await record_state(0)
-    if request.details and not request.until:
-        done.changed = await _state_of(alone)
-
-    before: State = {}
-    for number, (command, applied) in enumerate(request.recording.entries(), start=1):
-        if number > request.until:
-            break
-        last = request.details and number == request.until
-        if last:
-            before = await _state_of(alone)
-        await activate_before(applied.index)
-        if done.stopped:
-            break
-        alone.format = request.recording.format_at(applied.index)
         try:
-            answer = await alone.apply(command, applied)
-        except Exception as error:
-            if is_node_fault(error):
-                done.stopped, done.index, done.command = text_of(error), applied.index, command
-                break
-            text = error.to_text().removesuffix("\n{}") if isinstance(error, Refused) else text_of(error)
-            outcome, told = b"\1" + text.encode("utf-8", "replace"), f"raised {text}"
-            if isinstance(error, Refused):
+            await self._observe_entries(replay)
+        except UnsupportedEntry as error:
+            done.stopped, done.index, done.command = str(error), error.index, b""
+        done.outcomes = bytes(self._outcomes)
+        if done.stopped or request.until < request.recording.count:
+            return
+
+        await self._checksum_state(request.recording.count + 1)
+        if request.details and request.until > request.recording.count and request.recording.changes:
+            done.index = request.recording.changes[-1].index
+            done.changed = await _state_of(self._alone)
+
+    @property
+    def _is_finished(self) -> bool:
+        """A replay of all commands also includes the activations after the last one."""
+        return bool(self._done.stopped) or self._count == self._request.until < self._request.recording.count
+
+    async def _observe_entries(self, replay: LogReplay) -> None:
+        if self._is_finished:
+            return
+        async with aclosing(replay.apply_entries()) as entries:
+            async for entry in entries:
+                self._alone.format = self._request.recording.format_at(entry.index)
+                # A failed upgrade fails on every node, and leaves the state unchanged.
+                if entry.command is not None:
+                    await self._observe_command(entry.command, entry)
+                if self._is_finished:
+                    return
+
+    async def _observe_command(self, command: bytes, entry: ReplayedEntry) -> None:
+        done = self._done
+        if entry.error is not None and is_node_fault(entry.error):
+            done.stopped, done.index, done.command = text_of(entry.error), entry.index, command
+            return
+
+        self._count += 1
+        self._record_outcome(entry)
+        await self._observe_state()
+        if self._request.details and self._count == self._request.until:
+            await self._record_details(command, entry)
+
+    def _record_outcome(self, entry: ReplayedEntry) -> None:
+        done = self._done
+        if entry.error is None:
+            outcome = b"\0" + entry.answer
+        else:
+            text = _error_text(entry.error)
+            outcome = b"\1" + text.encode("utf-8", "replace")
+            if isinstance(entry.error, Refused):
                 done.refused += 1
             else:
                 done.raised += 1
-                done.first_raised = done.first_raised or (applied.index, text)
-        else:
-            outcome, told = b"\0" + answer, f"returned {alone.shown(answer)}" if last else ""
-        outcomes += hashlib.blake2b(outcome, digest_size=8).digest()
-        await record_state(number)
-        if last:
-            after = await _state_of(alone)
-            done.command, done.index, done.outcome = command, applied.index, told
-            done.changed = {place: text for place, text in after.items() if before.get(place) != text}
-            done.changed.update({place: "missing" for place in before if place not in after})
-    done.outcomes = bytes(outcomes)
-    if request.until >= request.recording.count:
-        await activate_before(sys.maxsize)
-        await record_state(request.recording.count + 1)
+                done.first_raised = done.first_raised or (entry.index, text)
+        self._outcomes += hashlib.blake2b(outcome, digest_size=8).digest()
 
-    reports_activation = request.details and request.until > request.recording.count
-    if reports_activation and request.recording.changes and not done.stopped:
-        done.index = request.recording.changes[-1].index
-        done.changed = await _state_of(alone)
+    async def _observe_state(self) -> None:
+        await self._checksum_state(self._count)
+        if self._request.details and self._count + 1 == self._request.until <= self._request.recording.count:
+            self._state_before_last = await _state_of(self._alone)
+
+    async def _checksum_state(self, number: int) -> None:
+        if number not in self._wanted_states:
+            return
+        text = repr(await _state_of(self._alone))
+        self._done.states.append(hashlib.sha256(text.encode("utf-8", "replace")).digest())
+        if self._alone.machine is not None:
+            self._done.digests.append(await self._alone.digest())
+
+    async def _record_details(self, command: bytes, entry: ReplayedEntry) -> None:
+        done = self._done
+        done.command, done.index = command, entry.index
+        if entry.error is None:
+            done.outcome = f"returned {self._alone.shown(entry.answer)}"
+        else:
+            done.outcome = f"raised {_error_text(entry.error)}"
+
+        before, after = self._state_before_last, await _state_of(self._alone)
+        done.changed = {place: text for place, text in after.items() if before.get(place) != text}
+        done.changed.update({place: "missing" for place in before if place not in after})
+
+
+def _error_text(error: Exception) -> str:
+    return error.to_text().removesuffix("\n{}") if isinstance(error, Refused) else text_of(error)
 
 
 async def _state_of(alone: Alone) -> State:

@@ -1,13 +1,17 @@
 """What runs a class and compares its releases, for nodes and the testing tools."""
 
+from ..machine.checkpoints import ReplayChecks
+from ..machine.code_checks import CodeChecks
+from ..machine.host import MachineHost
 from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine, machine_of
 from ..machine.queries import answer_local_query
 from ..releases.cluster_check import ClusterView, Outcome
 from ..releases.comparison import Comparison, unused_upgrade
-from ..releases.dry_run import DryRun
+from ..releases.dry_run import first_difference
 from ..releases.hash_comparison import CannotCheck, HashComparison, ReplayDifference
 from ..releases.hashing.fingerprint import fingerprint_of
+from ..releases.log_replay import LogReplay, ReplayedEntry, UnsupportedEntry
 from ..releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict, listed_commands
 from ..releases.record import Record, read_record, record_archived_code, record_recovered_code
 from ..releases.refusals import check_directory, check_row_defaults, conflict_with_member
@@ -17,7 +21,7 @@ from ..releases.reports import MemberDifferences, ReplayedChanges, members_text,
 from ..releases.source_reader import source_digests_of
 from ..releases.source_syntax import digest_module
 from ..releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
-from ..size.estimate import TIME_SHARE, StateSize
+from ..size.estimate import TIME_SHARE
 from ..versions.preflight import needs_carry_over
 from ..versions.schema import Change
 
@@ -29,12 +33,14 @@ __all__ = [
     "CannotCheck",
     "Change",
     "ClusterView",
+    "CodeChecks",
     "Comparison",
-    "DryRun",
     "HashComparison",
     "HashedSlice",
     "Likeness",
+    "LogReplay",
     "Machine",
+    "MachineHost",
     "MemberDifferences",
     "Occasion",
     "Outcome",
@@ -43,11 +49,13 @@ __all__ = [
     "Record",
     "Release",
     "ReleaseIds",
+    "ReplayChecks",
     "ReplayDifference",
     "ReplayedChanges",
+    "ReplayedEntry",
     "Start",
     "StateHashes",
-    "StateSize",
+    "UnsupportedEntry",
     "Verdict",
     "answer_local_query",
     "check_directory",
@@ -56,6 +64,7 @@ __all__ = [
     "difference_text",
     "digest_module",
     "fingerprint_of",
+    "first_difference",
     "inactive_fields",
     "listed_commands",
     "machine_of",

@@ -85,6 +85,11 @@ class StateAccounts:
         self.ledger.by_prefix.clear()
         self._attach(state)
 
+    def release_state(self) -> None:
+        """Drops all references to the state, without changing its accounts. The application may still use it."""
+        self.ledger, self.prefixes = Ledger(), None
+        del self._state, self._contents, self._evicting, self._hinting, self._bursting
+
     def _attach(self, state: Replicated) -> None:
         self._state, self._contents = state, _Contents(state)
         #: Whether the ledger has the size of the whole state.

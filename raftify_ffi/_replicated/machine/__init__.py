@@ -8,5 +8,5 @@
 - `slices.py` and `assigned_tables.py`: sharing the event loop meanwhile.
 - `inactive_fields.py`: added fields before their version is active.
 - `row_defaults.py`: the defaults of a table's older rows.
-- `code_checks.py`: the hooks through which a node checks for changed code.
+- `host.py`: what the machine uses of its node, including the checks in `code_checks.py` and `checkpoints.py`.
 """

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
@@ -30,7 +30,7 @@ from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
 from .class_facts import ClassFacts
-from .code_checks import CodeChecks
+from .host import MachineHost
 from .next_state import NextState, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
 from .slices import Slices
@@ -50,7 +50,7 @@ class Upgradable(Protocol):
     versions: Versions
     has_begun: bool
     facts: ClassFacts
-    code_checks: CodeChecks | None
+    host: MachineHost
     snapshot_is_due: asyncio.Event
     size: StateSize
 
@@ -67,8 +67,6 @@ class Activation:
     def __init__(self, machine: Upgradable, moment: Moment) -> None:
         self._machine = machine
         self._moment = moment
-        #: Returns the hash that the entry at an index has activated, or `""`. The node sets it.
-        self.activated_hash: Callable[[int], Awaitable[str]] | None = None
         #: Whether the state may be partly changed or undone, so that no background task may read it.
         self.is_running = False
         #: True from the first call of the application's method until the state is activated or undone.
@@ -94,7 +92,7 @@ class Activation:
             return ""
         if obstacle := machine.facts.obstacles.get(version):
             return obstacle
-        return machine.code_checks.obstacle_to(version) if machine.code_checks else ""
+        return machine.host.code_checks.obstacle_to(version)
 
     async def advance_to(self, version: int, index: int) -> None:
         """Activates each version up to this one, at the entry with this index."""
@@ -127,26 +125,33 @@ class Activation:
         """Lets the logged hash decide which new alarm handlers are commands, so that a replay agrees with the first run."""
         machine = self._machine
         new = machine.declared[machine.interface.version + 1]
-        if self.activated_hash is None or not (undecided := undecided_handlers(machine.interface, new)):
+        undecided = undecided_handlers(machine.interface, new)
+        if not undecided:
             return
+        activated_hash = await machine.host.activated_hash(index)
+        if activated_hash is None:
+            return
+
         by_hash = undecorated_by_hash(new.with_private_handlers(frozenset()))
-        undecorated = by_hash.get(await self.activated_hash(index), undecided)
+        undecorated = by_hash.get(activated_hash, undecided)
         machine.declared = interfaces_for_activation(machine.declared, machine.interface, undecorated)
         machine.interfaces = in_format(machine.declared, machine.interface.format)
 
     async def _checked_upgrade_to(self, new: Interface, index: int) -> None:
         machine = self._machine
-        if machine.code_checks is None:
-            return await self._upgrade_to(new)
-        await machine.code_checks.check_cluster(machine.interface.version, index)
-        machine.code_checks.check_activation(new.version, index)
+        checks = machine.host.code_checks
+        await checks.check_cluster(machine.interface.version, index)
+        checks.check_activation(new.version, index)
+        if index <= checks.replays_until:
+            machine.host.replay_checks.note_replayed(index)
+
         try:
             await self._upgrade_to(new)
         except Exception as error:
             if not is_node_fault(error):
-                machine.code_checks.record_activation(new.version, index, has_failed=True)
+                checks.record_activation(new.version, index, has_failed=True)
             raise
-        machine.code_checks.record_activation(new.version, index, has_failed=False)
+        checks.record_activation(new.version, index, has_failed=False)
 
     async def _upgrade_to(self, new: Interface) -> None:
         machine = self._machine

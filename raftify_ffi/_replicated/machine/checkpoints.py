@@ -4,23 +4,39 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Any, Protocol
+from typing import Any
 
 from ..._apply.faults import is_node_fault
+from ..._model.digests import StateDigest
 from ..._model.store_interface import Apply, Batch
 
 
-class Checkpoints(Protocol):
-    def is_checkpoint(self, index: int) -> bool: ...
+class ReplayChecks:
+    """Records the hashes of the state, and compares a replay with those of earlier runs.
+
+    This base class does neither. `_node/replay_check.py` does both.
+    """
+
+    #: Whether the replay has hashes left to compare.
+    is_comparing = False
+
+    def is_checkpoint(self, index: int) -> bool:
+        return False
 
     async def check_state_at(self, index: int) -> None:
         """Called after the entry of a checkpoint. Raises `WrongDirectory` to stop the node."""
 
+    def note_replayed(self, index: int) -> None:
+        """Called with each command and activation up to `CodeChecks.replays_until`."""
+
+    def record_digest(self, cursor: bytes, digest: StateDigest) -> None:
+        """Called with each slice that the machine has hashed for a comparison of the members."""
+
 
 @asynccontextmanager
-async def checked_afterwards(checkpoints: Checkpoints | None, index: int) -> AsyncIterator[None]:
+async def checked_afterwards(checks: ReplayChecks, index: int) -> AsyncIterator[None]:
     """Surrounds the application of an entry. An exception is an outcome too, unless it stops the node."""
-    if checkpoints is None or not checkpoints.is_checkpoint(index):
+    if not checks.is_checkpoint(index):
         yield
         return
 
@@ -28,20 +44,20 @@ async def checked_afterwards(checkpoints: Checkpoints | None, index: int) -> Asy
         yield
     except Exception as error:
         if not is_node_fault(error):
-            await checkpoints.check_state_at(index)
+            await checks.check_state_at(index)
         raise
-    await checkpoints.check_state_at(index)
+    await checks.check_state_at(index)
 
 
-def with_checkpoints(apply: Callable[[bytes], bytes], batch: Batch, checkpoints: Checkpoints) -> Apply:
+def with_checkpoints(apply: Callable[[bytes], bytes], batch: Batch, checks: ReplayChecks) -> Apply:
     positions = batch.positions()
 
     async def apply_and_check(entry: bytes, index: int) -> bytes:
-        async with checked_afterwards(checkpoints, index):
+        async with checked_afterwards(checks, index):
             return apply(entry)
 
     def apply_next(entry: bytes) -> Any:
         index, _, _ = next(positions)
-        return apply_and_check(entry, index) if checkpoints.is_checkpoint(index) else apply(entry)
+        return apply_and_check(entry, index) if checks.is_checkpoint(index) else apply(entry)
 
     return apply_next

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any
 
 from ..definition.interface import Interface
 
@@ -12,20 +12,17 @@ def command_name(kind: str, name: str) -> str:
     return f"{kind}.{name}"
 
 
-class CodeChecks(Protocol):
+class CodeChecks:
     """Compares the application's code with other code that has applied the log.
 
-    `_node/changed_code.py` implements this. The methods that check raise `WrongDirectory` to stop
+    This base class accepts any code. In `_node/changed_code.py`, the methods that check raise `WrongDirectory` to stop
     the node.
     """
 
-    @property
-    def needs_cluster(self) -> bool:
-        """Whether `check_cluster` must pass before the next entry is applied."""
-
-    @property
-    def replays_until(self) -> int:
-        """The last index that an earlier run may have applied with different code."""
+    #: Whether `check_cluster` must pass before the next entry is applied.
+    needs_cluster = False
+    #: The last index that an earlier run may have applied with different code.
+    replays_until = 0
 
     async def check_cluster(self, version: int, index: int) -> None:
         """Waits until the code has been compared with the cluster's, unless this entry is replayed."""
@@ -50,3 +47,4 @@ class CodeChecks(Protocol):
 
     def obstacle_to(self, version: int) -> str:
         """Returns why the members are not ready for a version, or `""`. Any thread may call it."""
+        return ""

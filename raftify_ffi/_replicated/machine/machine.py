@@ -45,10 +45,10 @@ from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
 from .activation import Activation
 from .bootstrap import Bootstrap
-from .checkpoints import Checkpoints, checked_afterwards, with_checkpoints
+from .checkpoints import checked_afterwards, with_checkpoints
 from .class_facts import ClassFacts, facts_of
-from .code_checks import CodeChecks
 from .dispatch import Dispatcher
+from .host import MachineHost
 from .inactive_fields import Drafts, guard_fields
 from .queries import answer_query
 from .row_defaults import row_defaults, use_row_defaults
@@ -91,14 +91,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.kind = f"{CLASS_PREFIX}{self.interface.name}"
         self.format = NEWEST_FORMAT
         self.facts = facts_of(type(state), self.declared, timed)
-        #: The node sets this.
-        self.code_checks: CodeChecks | None = None
-        #: The node sets this while a replay has hashes left to compare.
-        self.checkpoints: Checkpoints | None = None
-        #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
-        self.repair_index: Callable[[], int] = int
-        #: Called with the cursor and the digest of each slice. The node sets it.
-        self.on_digest: Callable[[bytes, StateDigest], None] = lambda cursor, digest: None
+        self.host = MachineHost()
         #: The warnings that have already been logged.
         self._warned: set[str] = set()
 
@@ -125,7 +118,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.watched = Watched(lambda: self.interface, self._moment)
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
-        self.limits = Limits(self.size.accounts, self.size)
+        self.limits = Limits(self.size.accounts, self.size, lambda *change: self.host.note_prefix_quota(*change))
         self.use_plan(AMPLE_PLAN)
 
         #: Caches the queries that this process has recently called, for the active version.
@@ -142,6 +135,14 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def time_us(self) -> int:
         """The time of the last command."""
         return round(self._moment.now * 1e6)
+
+    def attach(self, host: MachineHost) -> None:
+        """Called before the first entry or snapshot."""
+        self.host = host
+
+    def detach(self) -> None:
+        """Called when the node has stopped. The state stays readable."""
+        self.host = MachineHost()
 
     def blank_copy(self) -> Machine:
         """Returns a machine of the same class that has no state, and repeats no warnings."""
@@ -175,12 +176,12 @@ class Machine(Store, Digests, Quota, ShareOwner):
         ]
 
     def release_state(self) -> None:
+        # A reference cycle keeps the machine and its parts alive, so each must drop what it holds of the state.
         self._digests.abandon_pass()
-        self.limits.eviction.forget_sweeps()
-        self.size.abandon_walk()
-        # Each of these refers to the state, and is kept alive by a reference cycle.
-        for holder in (self.size.accounts, self.size, self.limits, self):
-            vars(holder).clear()
+        self.limits.release_state()
+        self.size.release_state()
+        self.bootstrap = Bootstrap()  # a rejection names the state
+        del self.state, self._own
 
     def state_size(self) -> int:
         return self.size.estimate()
@@ -199,7 +200,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if not self.has_begun:
             return StateDigest([])
         digest = await self._digests.digest(self.interface, self.state, cursor)
-        self.on_digest(cursor, digest)
+        self.host.replay_checks.record_digest(cursor, digest)
         return digest
 
     # ---- commands ----------------------------------------------------------------------------------------------------
@@ -209,21 +210,21 @@ class Machine(Store, Digests, Quota, ShareOwner):
         return self._enter_batch(Batch.of((entry, applied)))(entry)
 
     def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
-        if self.size.is_copying or (self.code_checks is not None and self.code_checks.needs_cluster):
+        if self.size.is_copying or self.host.code_checks.needs_cluster:
             return self._enter_batch_later(batch)
         return self._enter_checked_batch(batch)
 
     async def _enter_batch_later(self, batch: Batch) -> Apply:
-        if self.code_checks is not None:
-            last_index = max(index for index, _, _ in batch.positions())
-            await self.code_checks.check_cluster(batch.version, last_index)
+        last_index = max(index for index, _, _ in batch.positions())
+        await self.host.code_checks.check_cluster(batch.version, last_index)
         if self.size.is_copying:
             await self.size.finish_copy()
         return self._enter_checked_batch(batch)
 
     def _enter_checked_batch(self, batch: Batch) -> Apply:
         apply = self._enter_batch(batch)
-        return apply if self.checkpoints is None else with_checkpoints(apply, batch, self.checkpoints)
+        checks = self.host.replay_checks
+        return with_checkpoints(apply, batch, checks) if checks.is_comparing else apply
 
     def _enter_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
         positions = ENTRY_POSITION.iter_unpack(batch.table)
@@ -245,7 +246,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if format > self.interface.format:
             self._raise_format(format)
         moment, state, size = self._moment, self.state, self.size
-        replays_until = 0 if self.code_checks is None else self.code_checks.replays_until
+        replays_until = self.host.code_checks.replays_until
         dispatcher = self._dispatcher
         name_at, signature_at = dispatcher.name_offset, dispatcher.by_prefix.get
         has_inactive = self._has_inactive
@@ -298,9 +299,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
         return apply
 
     def _check_replay(self, signature: Signature | PartMethod, index: int) -> None:
-        if self.code_checks is not None:
-            for name in self._dispatcher.fingerprint_names(signature):
-                self.code_checks.check_replay(name, index)
+        for name in self._dispatcher.fingerprint_names(signature):
+            self.host.code_checks.check_replay(name, index)
+            self.host.replay_checks.note_replayed(index)
 
     def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
@@ -350,7 +351,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """
         self._moment.index = index
         self._raise_format(format)
-        async with checked_afterwards(self.checkpoints, index):
+        async with checked_afterwards(self.host.replay_checks, index):
             await self.activation.advance_to(version, index)
 
     async def reload(self, chunks: AsyncIterator[bytes]) -> None:
@@ -446,8 +447,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
             await reading.take_all(chunks)
             if reading.is_empty:
                 return
-            if self.code_checks is not None:
-                await self.code_checks.check_snapshot(reading.interface.version)
+            await self.host.code_checks.check_snapshot(reading.interface.version)
             self._install(reading)
 
     def _replace_state(self, reading: Reading) -> None:
@@ -475,11 +475,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     def _install(self, reading: Reading) -> None:
         """Replaces the state with a snapshot or an initial state that has been read."""
-        if self.code_checks is not None and reading.head is not None:
-            self.code_checks.check_state(reading.interface, reading.head)
+        if reading.head is not None:
+            self.host.code_checks.check_state(reading.interface, reading.head)
         self._replace_state(reading)
-        if self.code_checks is not None:
-            self.code_checks.record_restore()
+        self.host.code_checks.record_restore()
         if obstacle := self.facts.obstacles.get(self.interface.version + 1):
             self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
         for problem in self.bootstrap.problems:

@@ -77,7 +77,8 @@ def answer_query(
 ) -> bytes:
     """Answers a query from the current state. Any exception is sent to the caller."""
     if not is_wrapped and (wrapped := unwrap_query(data)) is not None:
-        return result_prefix(machine.state.raft, machine.repair_index()) + answer_query(machine, wrapped, ended, True)
+        prefix = result_prefix(machine.state.raft, machine.host.repair_index())
+        return prefix + answer_query(machine, wrapped, ended, True)
     try:
         expected, data = split_expected(data)
         asked = read_call(data)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Protocol
 
 from ..._capacity.admission import WorkShare
@@ -14,6 +13,7 @@ from ..definition.signature import Signature
 from ..size.estimate import StateSize
 from ..versions.history import Versions
 from .activation import Activation
+from .host import MachineHost
 
 
 class MachineView(Protocol):
@@ -23,10 +23,10 @@ class MachineView(Protocol):
     interfaces: dict[int, Interface]
     versions: Versions
     activation: Activation
+    host: MachineHost
 
     state: Replicated
     has_begun: bool
-    repair_index: Callable[[], int]
     part_methods: Recent
 
     size: StateSize

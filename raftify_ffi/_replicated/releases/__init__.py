@@ -6,6 +6,7 @@
 - `policy.py`: where two releases may differ. `cluster_check.py`: which member gives way if they do.
 - `comparison.py`, `refusals.py` and `reports.py`: the differences in words, with advice.
 - `record.py`: the file `code.json`.
+- `log_replay.py`: replaying a log without a node. `dry_run.py`: comparing that with recorded hashes.
 
-`_node/changed_code.py` connects these to a node.
+`_node/release_checks.py` connects these to a node.
 """

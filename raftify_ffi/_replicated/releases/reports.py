@@ -35,7 +35,7 @@ class ReplayedChanges:
         #: The last replayed index of each command whose hash differs without an edit.
         self._unedited: dict[str, int] = {}
         #: Recorded hashes check the whole state up to here (S47, checked replay).
-        self.checked_index = 0
+        self._checked_index = 0
 
     @property
     def has_rewritten_history(self) -> bool:
@@ -45,7 +45,14 @@ class ReplayedChanges:
     def unchecked_until(self) -> int:
         """The last index that was replayed unchecked in another environment, or 0."""
         last_index = max(self._unedited.values(), default=0)
-        return last_index if last_index > self.checked_index else 0
+        return last_index if last_index > self._checked_index else 0
+
+    def set_checked_index(self, index: int) -> None:
+        """Records up to which index recorded hashes check the whole state, or a snapshot has replaced it."""
+        self._checked_index = index
+
+    def is_unchecked(self, index: int) -> bool:
+        return index > self._checked_index
 
     def clear(self) -> None:
         self._replays.clear()
@@ -82,7 +89,7 @@ class ReplayedChanges:
             return False  # otherwise every run would skip its final snapshot
         previous_index = self._unedited.get(name, 0)
         self._unedited[name] = index
-        return previous_index <= self.checked_index < index
+        return previous_index <= self._checked_index < index
 
     def _add(self, name: str, replay: _Replay) -> bool:
         if replay.action is Action.REFUSE:
@@ -94,7 +101,7 @@ class ReplayedChanges:
         return True
 
     def environment_text(self) -> str:
-        names = [name for name, index in self._unedited.items() if index > self.checked_index]
+        names = [name for name, index in self._unedited.items() if index > self._checked_index]
         if not names:
             return ""
 

@@ -58,8 +58,6 @@ class StateSize:
         #: The quota, or None while it is not known.
         self.limit: int | None = None
         self.is_enforced = False
-        #: Brings those two up to date. The node sets it.
-        self.refresh_limit: Callable[[], None] = lambda: None
         #: The running walk.
         self._walk: SizeWalk | None = None
         #: How many walks in a row have run out of memory.
@@ -107,6 +105,12 @@ class StateSize:
         """Ends the running walk, whose reference cycle would keep the state in memory."""
         if self._walk is not None:
             self._walk.steps.close()
+
+    def release_state(self) -> None:
+        """Drops all references to the state. It is never measured again."""
+        self.abandon_walk()
+        self._walk = self._last_walk = None
+        self.accounts.release_state()
 
     @property
     def is_current(self) -> bool:

@@ -30,7 +30,9 @@ class Replica:
         self._make = make
         self._index = 0
         self.machine = Machine(make())
-        self.apply(as_older_release(self.machine.bootstrap.entry) if legacy else self.machine.bootstrap.entry)
+        # Some programs also run this on older releases, which have the entry in `first`.
+        entry = getattr(self.machine, "first", None) or self.machine.bootstrap.entry
+        self.apply(as_older_release(entry) if legacy else entry)
 
     @property
     def state(self) -> Any:

@@ -5,7 +5,7 @@ import weakref
 
 import pytest
 
-from raftify_ffi import Raft, Replicated, Table, command, query
+from raftify_ffi import Raft, Replicated, Table, command, kit, query
 from support.harness import quick_config
 from support.polling import eventually, until
 from support.state_machines.stores import KeyValue
@@ -27,6 +27,19 @@ class Notes(Replicated):
     @query
     def count(self) -> int:
         return len(self.texts)
+
+
+class Shop(kit.SharedState):
+    notes: Notes
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.notes = Notes()
+
+    @command
+    def limit(self, prefix: str) -> None:
+        self._quotas.set_prefix_quota(prefix, 1_000_000)
+        self.notes.add(prefix)
 
 
 @pytest.fixture(autouse=True)
@@ -60,6 +73,22 @@ async def test_an_async_node_keeps_its_state_until_it_is_dropped(tmp_path, kind)
     async with Raft.build(1, "127.0.0.1:0", kind(), quick_config(tmp_path)) as raft:
         await write(raft, kind)
     references = references_to(raft.store)
+
+    del raft
+    await until(lambda: all(reference() is None for reference in references))
+
+
+def references_to_parts(state):
+    parts = [one for one in vars(state).values() if isinstance(one, Replicated)]
+    assert parts
+    return [weakref.ref(one) for one in (state, *parts)]
+
+
+async def test_a_measured_and_hashed_state_frees_its_parts(tmp_path):
+    async with Raft.build(1, "127.0.0.1:0", Shop(), quick_config(tmp_path, state_quota="100MB")) as raft:
+        await raft.call(Shop.limit, "app")
+        await raft.verify()
+    references = references_to_parts(raft.store)
 
     del raft
     await until(lambda: all(reference() is None for reference in references))

@@ -26,6 +26,7 @@ from raftify_ffi._node.eviction import evict
 from raftify_ffi._node.unreported_time import UnreportedTime
 from raftify_ffi._replicated.definition.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
+from raftify_ffi._replicated.machine.host import MachineHost
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
@@ -75,6 +76,14 @@ def run_now(coroutine):
         return stop.value
 
 
+class Host(MachineHost):
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def repair_index(self) -> int:
+        return self._cluster.repair_index
+
+
 class Node(Process):
     """A replica. It offers the timekeeper and the eviction the part of `Raft` that they use."""
 
@@ -83,7 +92,7 @@ class Node(Process):
         self.cluster, self.node_id = cluster, node_id
         self.link = Link(cluster, self, is_reliable=True)
         self.machine = Machine(SharedState())
-        self.machine.repair_index = lambda: cluster.repair_index
+        self.machine.attach(Host(cluster))
         self.elected = asyncio.Event()
         self.leading: list[CancelScope] = []
         self.unreported = UnreportedTime(self.machine)

@@ -1,0 +1,55 @@
+"""What a node offers the machine that runs its `Replicated` class."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from .._apply.faults import LocalFault
+from .._errors import RaftError
+from .._ffi.logs import NodeLog
+from .._ffi.node import NativeNode
+from .._replicated.api.nodes import Machine, MachineHost
+from .release_checks import ReleaseChecks
+from .running import RunningNode
+
+_STATUS_POLL_INTERVAL_S: Final = 0.01
+
+
+class ClassHost(MachineHost):
+    """It is attached to the machine from when the engine has opened the node until the node has stopped."""
+
+    def __init__(
+        self, node: RunningNode, native: NativeNode, machine: Machine, checks: ReleaseChecks | None, last_index: int
+    ) -> None:
+        """`last_index` is the end of the log at this start."""
+        self._node = node
+        self._native = native
+        self._size = machine.size
+        self._last_index = last_index
+        if checks is not None:
+            self.code_checks = checks.code
+            self.replay_checks = checks.replay
+
+    def repair_index(self) -> int:
+        return self._native.repair_index()
+
+    async def activated_hash(self, index: int) -> str:
+        """Waits for the status, which may lag behind the store's request."""
+        try:
+            while (versions := self._native.status().versions).since_index < index:  # noqa: ASYNC110
+                await asyncio.sleep(_STATUS_POLL_INTERVAL_S)
+        except RaftError as error:  # this must not count as a failed activation
+            raise LocalFault(f"cannot read the activation at index {index}: {error}") from error
+        return versions.hashes.get(index, "")
+
+    def refresh_quota(self) -> None:
+        quota = self._node.status().quota
+        self._size.set_limit(None if quota is None else quota.limit, quota is not None and quota.enforced)
+
+    def note_prefix_quota(self, prefix: str, quota: int | None, index: int) -> None:
+        """A prefix quota is changed by an ordinary command, so the engine's audit log does not see it."""
+        if index > self._last_index:
+            change = "removed" if quota is None else f"set to {quota:,} bytes"
+            text = "audit: the quota of the prefix %r was %s at index %d"
+            NodeLog(self._node.node_id).info(text, prefix, change, index)

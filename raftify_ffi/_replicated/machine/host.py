@@ -1,0 +1,30 @@
+"""What a machine may use of the node that runs it."""
+
+from __future__ import annotations
+
+from .checkpoints import ReplayChecks
+from .code_checks import CodeChecks
+
+
+class MachineHost:
+    """This base class is the host of a machine that has no node. `_node/class_host.py` has that of a node."""
+
+    code_checks = CodeChecks()
+    replay_checks = ReplayChecks()
+
+    def repair_index(self) -> int:
+        """Returns the `repair_index` of the state's id (`state_id.py`). Any thread may call it."""
+        return 0
+
+    async def activated_hash(self, index: int) -> str | None:
+        """Returns the hash of the version that the entry at this index activates.
+
+        It is empty if the entry has none, and None if the host has no log.
+        """
+        return None
+
+    def refresh_quota(self) -> None:
+        """Passes the cluster's current quota to `StateSize.set_limit`."""
+
+    def note_prefix_quota(self, prefix: str, quota: int | None, index: int) -> None:
+        """Called with a prefix, its new quota, and the index of the latest change to any of them."""
