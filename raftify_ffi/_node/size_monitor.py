@@ -33,7 +33,7 @@ async def monitor_size(node: RunningNode, machine: Machine) -> None:
     is_fast = is_full = False
     failed_walks = 0
     written, written_at = size.written, saved_at
-    machine.host.refresh_quota()
+    machine.node_host.refresh_quota()
     while True:
         await size.changed.wait()
         await asyncio.sleep(_FAST_PAUSE_S if is_fast else _SLOW_PAUSE_S)
@@ -55,7 +55,7 @@ async def monitor_size(node: RunningNode, machine: Machine) -> None:
         failed_walks = size.failed_walks
         if now - read_at >= _QUOTA_INTERVAL_S:
             read_at = now
-            machine.host.refresh_quota()
+            machine.node_host.refresh_quota()
         node.report_state_size()  # with the room, which depends on that limit
         if size.is_current:
             node.tasks.succeeded("size_monitor")

@@ -50,7 +50,7 @@ class Upgradable(Protocol):
     versions: Versions
     has_begun: bool
     facts: ClassFacts
-    host: MachineHost
+    node_host: MachineHost
     snapshot_is_due: asyncio.Event
     size: StateSize
 
@@ -92,7 +92,7 @@ class Activation:
             return ""
         if obstacle := machine.facts.obstacles.get(version):
             return obstacle
-        return machine.host.code_checks.obstacle_to(version)
+        return machine.node_host.code_checks.obstacle_to(version)
 
     async def advance_to(self, version: int, index: int) -> None:
         """Activates each version up to this one, at the entry with this index."""
@@ -128,7 +128,7 @@ class Activation:
         undecided = undecided_handlers(machine.interface, new)
         if not undecided:
             return
-        activated_hash = await machine.host.activated_hash(index)
+        activated_hash = await machine.node_host.activated_hash(index)
         if activated_hash is None:
             return
 
@@ -139,11 +139,11 @@ class Activation:
 
     async def _checked_upgrade_to(self, new: Interface, index: int) -> None:
         machine = self._machine
-        checks = machine.host.code_checks
+        checks = machine.node_host.code_checks
         await checks.check_cluster(machine.interface.version, index)
         checks.check_activation(new.version, index)
         if index <= checks.replays_until:
-            machine.host.replay_checks.note_replayed(index)
+            machine.node_host.replay_checks.note_replayed(index)
 
         try:
             await self._upgrade_to(new)

@@ -91,7 +91,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.kind = f"{CLASS_PREFIX}{self.interface.name}"
         self.format = NEWEST_FORMAT
         self.facts = facts_of(type(state), self.declared, timed)
-        self.host = MachineHost()
+        self.node_host = MachineHost()
         #: The warnings that have already been logged.
         self._warned: set[str] = set()
 
@@ -118,7 +118,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.watched = Watched(lambda: self.interface, self._moment)
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
-        self.limits = Limits(self.size.accounts, self.size, lambda *change: self.host.note_prefix_quota(*change))
+        self.limits = Limits(self.size.accounts, self.size, lambda *change: self.node_host.note_prefix_quota(*change))
         self.use_plan(AMPLE_PLAN)
 
         #: Caches the queries that this process has recently called, for the active version.
@@ -138,11 +138,11 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     def attach(self, host: MachineHost) -> None:
         """Called before the first entry or snapshot."""
-        self.host = host
+        self.node_host = host
 
     def detach(self) -> None:
         """Called when the node has stopped. The state stays readable."""
-        self.host = MachineHost()
+        self.node_host = MachineHost()
 
     def blank_copy(self) -> Machine:
         """Returns a machine of the same class that has no state, and repeats no warnings."""
@@ -200,7 +200,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if not self.has_begun:
             return StateDigest([])
         digest = await self._digests.digest(self.interface, self.state, cursor)
-        self.host.replay_checks.record_digest(cursor, digest)
+        self.node_host.replay_checks.record_digest(cursor, digest)
         return digest
 
     # ---- commands ----------------------------------------------------------------------------------------------------
@@ -210,20 +210,20 @@ class Machine(Store, Digests, Quota, ShareOwner):
         return self._enter_batch(Batch.of((entry, applied)))(entry)
 
     def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
-        if self.size.is_copying or self.host.code_checks.needs_cluster:
+        if self.size.is_copying or self.node_host.code_checks.needs_cluster:
             return self._enter_batch_later(batch)
         return self._enter_checked_batch(batch)
 
     async def _enter_batch_later(self, batch: Batch) -> Apply:
         last_index = max(index for index, _, _ in batch.positions())
-        await self.host.code_checks.check_cluster(batch.version, last_index)
+        await self.node_host.code_checks.check_cluster(batch.version, last_index)
         if self.size.is_copying:
             await self.size.finish_copy()
         return self._enter_checked_batch(batch)
 
     def _enter_checked_batch(self, batch: Batch) -> Apply:
         apply = self._enter_batch(batch)
-        checks = self.host.replay_checks
+        checks = self.node_host.replay_checks
         return with_checkpoints(apply, batch, checks) if checks.is_comparing else apply
 
     def _enter_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
@@ -246,7 +246,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if format > self.interface.format:
             self._raise_format(format)
         moment, state, size = self._moment, self.state, self.size
-        replays_until = self.host.code_checks.replays_until
+        replays_until = self.node_host.code_checks.replays_until
         dispatcher = self._dispatcher
         name_at, signature_at = dispatcher.name_offset, dispatcher.by_prefix.get
         has_inactive = self._has_inactive
@@ -300,8 +300,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     def _check_replay(self, signature: Signature | PartMethod, index: int) -> None:
         for name in self._dispatcher.fingerprint_names(signature):
-            self.host.code_checks.check_replay(name, index)
-            self.host.replay_checks.note_replayed(index)
+            self.node_host.code_checks.check_replay(name, index)
+            self.node_host.replay_checks.note_replayed(index)
 
     def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
@@ -351,7 +351,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """
         self._moment.index = index
         self._raise_format(format)
-        async with checked_afterwards(self.host.replay_checks, index):
+        async with checked_afterwards(self.node_host.replay_checks, index):
             await self.activation.advance_to(version, index)
 
     async def reload(self, chunks: AsyncIterator[bytes]) -> None:
@@ -447,7 +447,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
             await reading.take_all(chunks)
             if reading.is_empty:
                 return
-            await self.host.code_checks.check_snapshot(reading.interface.version)
+            await self.node_host.code_checks.check_snapshot(reading.interface.version)
             self._install(reading)
 
     def _replace_state(self, reading: Reading) -> None:
@@ -476,9 +476,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def _install(self, reading: Reading) -> None:
         """Replaces the state with a snapshot or an initial state that has been read."""
         if reading.head is not None:
-            self.host.code_checks.check_state(reading.interface, reading.head)
+            self.node_host.code_checks.check_state(reading.interface, reading.head)
         self._replace_state(reading)
-        self.host.code_checks.record_restore()
+        self.node_host.code_checks.record_restore()
         if obstacle := self.facts.obstacles.get(self.interface.version + 1):
             self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
         for problem in self.bootstrap.problems:

@@ -77,7 +77,7 @@ def answer_query(
 ) -> bytes:
     """Answers a query from the current state. Any exception is sent to the caller."""
     if not is_wrapped and (wrapped := unwrap_query(data)) is not None:
-        prefix = result_prefix(machine.state.raft, machine.host.repair_index())
+        prefix = result_prefix(machine.state.raft, machine.node_host.repair_index())
         return prefix + answer_query(machine, wrapped, ended, True)
     try:
         expected, data = split_expected(data)

@@ -109,7 +109,7 @@ class _BatchJudge:
 
 def _cluster_limit(machine: MachineView, is_full: bool) -> Limit | None:
     """Returns None if no quota is enforced. The engine decides whether the state is full."""
-    machine.host.refresh_quota()
+    machine.node_host.refresh_quota()
     if (limit := machine.limits.of("")) is None:
         return Limit("", size := machine.state_size(), size) if is_full else None  # the status may lag
     limit.size = max(limit.size, limit.quota) if is_full else min(limit.size, limit.quota - 1)

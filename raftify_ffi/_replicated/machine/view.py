@@ -23,7 +23,7 @@ class MachineView(Protocol):
     interfaces: dict[int, Interface]
     versions: Versions
     activation: Activation
-    host: MachineHost
+    node_host: MachineHost
 
     state: Replicated
     has_begun: bool

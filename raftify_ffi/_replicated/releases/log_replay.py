@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import AsyncGenerator, Iterable
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from ..._apply.offline import apply_command, restore_snapshot
 from ..._bridge.recording import Activation, Recording
@@ -24,7 +24,8 @@ class UnsupportedEntry(Exception):
         self.index = index
 
 
-class ReplayedEntry(NamedTuple):
+@dataclass(slots=True)
+class ReplayedEntry:
     index: int
     #: None for the activation of a version.
     command: bytes | None
