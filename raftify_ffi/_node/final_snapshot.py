@@ -11,6 +11,7 @@ from .._model.status import Role
 from .._replicated.api.nodes import Machine
 from .release_checks import ReleaseChecks
 from .running import RunningNode
+from .stop_state import Phase
 
 
 async def take_final_snapshot(node: RunningNode, machine: Machine, checks: ReleaseChecks | None, limit: float) -> bool:
@@ -18,16 +19,34 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, checks: Relea
 
     Returns whether a snapshot now covers every command in the log.
     """
+    covers_log = await _snapshot_whole_log(node, machine, checks, limit)
+
+    is_graceful = node.stop.phase is Phase.FINAL_SNAPSHOT
+    if is_graceful and checks is not None and checks.replay.has_rewritten_history:
+        node.log.warning(
+            "stopping without a final snapshot, so that the previous code and environment can still rebuild the "
+            "acknowledged state. The next start replays the log; resolve the reported error before you change a "
+            "command"
+        )
+    return covers_log
+
+
+async def _snapshot_whole_log(node: RunningNode, machine: Machine, checks: ReleaseChecks | None, limit: float) -> bool:
+    def is_vetoed() -> bool:
+        return checks is not None and not checks.allows_final_snapshot
+
     applier = node.applier
     assert applier is not None
     if applier.has_ended or node.status().role in (Role.REMOVED, Role.STOPPED):
+        return False
+    if node.stop.phase is not Phase.FINAL_SNAPSHOT or is_vetoed():
         return False
     if applier.scheduler.threads is not None:
         applier.scheduler.threads.stop()  # a slow query would delay the commands, and closing ends it anyway
 
     deadline = time.monotonic() + limit
     failure = await _attempt(node, NativeNode.prepare_stop, deadline)
-    if checks is not None and checks.replay.has_rewritten_history:  # the stop may have begun before the replay
+    if is_vetoed():  # the stop may have begun before the replay
         return False
 
     # Even a snapshot that lacks the last commands shortens the next start.

@@ -56,7 +56,7 @@ class Lifecycle:
         self.node = RunningNode(node_id, addr, config.request_timeout, logger)
         self.host = StoreHost(self.node, store, machine, config, plan, spans)
         self.shutdown = Shutdown(self, self.node, self.host, config)
-        conflict = DirectoryConflict(self.node.log, _is_held_here, lambda: self.shutdown.is_requested)
+        conflict = DirectoryConflict(self.node.log, _is_held_here, lambda: self.node.stop.has_begun)
         self.startup = Startup(
             self, self.node, self.host, self.shutdown, config, peers, self._close_predecessor, conflict
         )

@@ -29,6 +29,7 @@ from .._model.address import local_address
 from .._model.config import Config
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import SnapshotInfo, Status
+from .._model.store_interface import Store
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
 from .._replicated.api.classes import (
@@ -47,6 +48,7 @@ from .._replicated.api.nodes import Machine, answer_local_query
 from .query_batches import QueryBatches
 from .read import Read
 from .running import RunningNode
+from .stop_state import Phase
 from .wait_reason import awaited
 
 P = ParamSpec("P")
@@ -70,10 +72,12 @@ class _QueryRoute:
 class NodeCaller(Caller):
     """Calls a cluster through one of its members, which may not have started yet."""
 
-    def __init__(self, node_id: int, config: Config, store: Any, machine: Machine | None) -> None:
+    def __init__(self, node_id: int, config: Config, store: Any, node_store: Store, machine: Machine | None) -> None:
+        """`store` is the application's object, and `node_store` is what the node calls."""
         # The machine clears its cache when another version or library format becomes active.
         super().__init__(Routes() if machine is None else machine.part_methods, config.tls)
         self._node_id, self._store = node_id, store
+        self._node_store = node_store
         self.config = config
         #: The machine that keeps the state if the store derives from `Replicated`.
         self.machine = machine
@@ -86,8 +90,8 @@ class NodeCaller(Caller):
         # The parts of a node refer to each other, so only a full garbage collection frees them. The state
         # can be large, and no call can reach it any more.
         node = self.running
-        if node is not None and node.closed_store is not None:
-            node.closed_store.release_state()
+        if node is not None and node.stop.phase is Phase.STOPPED:
+            self._node_store.release_state()
 
     def state(self) -> Any:
         """Returns the store, which becomes a different object when a new version is activated."""

@@ -131,7 +131,7 @@ class Raft(Generic[S]):
             )
 
         self._node_id, config, self._peers = resolve_id(self._given_id, self._raft_addr, config, self._peers)
-        self._caller = NodeCaller(self._node_id, config, store, self._machine)
+        self._caller = NodeCaller(self._node_id, config, store, self._node_store, self._machine)
         self._join_ticket: ClusterJoinTicket | None = None
         self._logger: object = None
         #: Whether the `async with` block has ended.

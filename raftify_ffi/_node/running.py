@@ -24,11 +24,11 @@ from .._ffi.node import NativeNode, NodeRequest
 from .._ffi.timeouts import Timeout, milliseconds, remaining, seconds
 from .._model.events import Event, EventHub, EventStream, HeldBack, RoleChanged
 from .._model.status import Role, Status
-from .._model.store_interface import Store
 from .._model.task_reports import TaskReports
 from .._telemetry.histograms import Durations, Measures
 from .._telemetry.metrics import Disk, metrics_of
 from .._util.latch import Latch
+from .stop_state import StopState
 
 P = ParamSpec("P")
 
@@ -60,10 +60,7 @@ class RunningNode:
         self.caught_up = False
         #: Whether the engine has ever held this node back. If not, `stale_read` need not read the status.
         self.was_held_back = False
-        #: False once the node has begun its final snapshot.
-        self.accepts_proposals = True
-        #: The error that has stopped the node. It is known before shutdown is complete.
-        self.stop_error: RaftError | None = None
+        self.stop = StopState()
         #: Set when shutdown is complete: to None after a close, otherwise to the error that stopped the node.
         self.ended: Latch[RaftError | None] = Latch()
 
@@ -79,8 +76,6 @@ class RunningNode:
         #: Set when a command is applied or an event occurs.
         self.progress = asyncio.Event()
         self._final_status: Status | None = None
-        #: The store, once the node has stopped using it.
-        self.closed_store: Store | None = None
 
     @property
     def name(self) -> str:
@@ -166,14 +161,13 @@ class RunningNode:
     def outbox(self, *, in_session: bool) -> Outbox:
         """Returns the calling event loop's outbox."""
         self.bridge.check()
-        if not self.accepts_proposals:
+        if self.stop.rejects_proposals:
             raise self.explain(Closed(f"{self.name} is closed", committed=False))
         outboxes = self.session_outboxes if in_session else self.outboxes
         return outbox_of(outboxes, self.bridge, self.native, in_session, self.measures, self.request_timeout)
 
-    def reject_proposals(self) -> None:
-        """Makes later proposals raise `Closed`."""
-        self.accepts_proposals = False
+    def discard_outboxes(self) -> None:
+        """Makes the next proposal of each event loop call `outbox` again."""
         self.outboxes.clear()
         self.session_outboxes.clear()
 
@@ -185,9 +179,7 @@ class RunningNode:
     def set_request_timeout(self, request_timeout: float) -> None:
         """Changes the default deadline of calls."""
         self.request_timeout = request_timeout
-        # The outboxes of other event loops have the old timeout. They are recreated on the next call.
-        self.outboxes.clear()
-        self.session_outboxes.clear()
+        self.discard_outboxes()  # they have the old timeout
 
     def open_readers(self) -> Readers:
         """Creates the readers. Must be called on the home loop."""
@@ -263,9 +255,9 @@ class RunningNode:
         if not isinstance(error, Closed):
             return error
 
-        if self.stop_error is not None:
-            error.args = (f"{self.name} has stopped: {self.stop_error}",)
-            error.__cause__ = self.stop_error
+        if self.stop.error is not None:
+            error.args = (f"{self.name} has stopped: {self.stop.error}",)
+            error.__cause__ = self.stop.error
         elif self.applier is not None and self.applier.fault is not None:
             error.args = (str(self.store_failure()),)
             error.__cause__ = self.applier.fault
@@ -273,7 +265,7 @@ class RunningNode:
 
     def save_final_status(self, error: RaftError | None) -> Status:
         """Saves the final status, including the error that stops the node."""
-        self.stop_error = error
+        self.stop.error = error
         try:
             last = self._read_status()
         except RaftError:

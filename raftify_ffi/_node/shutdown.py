@@ -1,10 +1,6 @@
-"""Stops a node.
+"""Stops a node. `Shutdown._stop_node` has the sequence, and `stop_state.py` its phases.
 
-1. `close_gracefully` takes the final snapshot, and `begin_close` asks the engine to stop. It may also stop on its own.
-2. The engine sends CLOSED as its last record, which leads to `on_engine_stopped`.
-3. `_finish` lets the running store method return, and frees the engine's node.
-4. `end` closes the store, and notifies the waiters.
-
+A stop begins with `close_gracefully`, with `begin_close`, which skips the final snapshot, or with `on_engine_stopped`.
 If the home loop is blocked or closed, the node is shut down without it.
 """
 
@@ -14,9 +10,10 @@ import asyncio
 import contextlib
 import warnings
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
 from .._apply.applier import Applier
+from .._apply.replies import text_of
 from .._bridge.cross_loop import stands_still
 from .._bridge.routing import Source
 from .._errors import RaftError, Removed
@@ -24,17 +21,27 @@ from .._ffi.node import NativeNode
 from .._ffi.timeouts import milliseconds
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
 from .._model.status import Role
-from .._replicated.api.nodes import Machine
+from .._util.cancel_scope import cancel_all
 from .._util.latch import Latch
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .final_snapshot import take_final_snapshot
 from .running import RunningNode
+from .stop_state import Phase, Reason
 from .store_host import StoreHost
+
+T = TypeVar("T")
 
 #: How many extra seconds to wait for the engine after the deadline of a close.
 _CLOSE_SLACK_S: Final = 2.0
 #: The deadline of a close after the store has failed, or while the event loop ends.
 _URGENT_CLOSE_S: Final = 1.0
+
+
+class _Timeouts(NamedTuple):
+    """The seconds that a graceful stop has for its final snapshot, and then for the engine."""
+
+    snapshot: float
+    engine: float | None
 
 
 class Shutdown:
@@ -46,32 +53,55 @@ class Shutdown:
         self._host = host
         self._config = config
 
-        #: Whether the node was asked to stop.
-        self.is_requested = False
-        #: Whether the engine has stopped, or has never started.
-        self.is_finishing = False
-        #: How many seconds a running store method then has to return.
+        self._stop = node.stop
+        self._timeouts = _Timeouts(0.0, None)
+        #: How many seconds a running store method has to return, once the engine has stopped.
         self._grace = config.request_timeout
-        #: Set when the engine has stopped the node, to None or to the reason.
+        #: Set when the engine has stopped the node, to None or to its error.
         self._engine_stopped: Latch[RaftError | None] = Latch()
         self._applier_done = asyncio.Event()
-        self._snapshot_covers_log = False
         #: Whether the directory was released without the home loop. The home loop completes the shutdown if it ever
         #: runs again.
         self._is_released = False
 
         self._applier_task: asyncio.Task[None] | None = None
-        self._snapshot_task: asyncio.Task[None] | None = None
-        self._finish_task: asyncio.Task[None] | None = None
-
-    # ---- noticing that the node must stop ----------------------------------------------------------------------------
+        self._stop_task: asyncio.Task[None] | None = None
 
     def supervise(self, applier: Applier, native: NativeNode) -> None:
         """Starts serving the store. From now on, if either the applier or the engine stops, so does the other."""
         self._applier_task = self._node.create_task(self._supervise_applier(applier))
         # The node reports a `SystemExit` of the store itself, so asyncio need not log it.
         self._applier_task.add_done_callback(lambda task: task.cancelled() or task.exception())
-        self._finish_task = self._node.create_task(self._finish(applier, native))
+        self._stop_task = self._node.create_task(self._stop_node(applier, native))
+
+    async def _stop_node(self, applier: Applier, native: NativeNode) -> None:
+        """This task lasts as long as the node, because `asyncio.run` waits only for the tasks that it has cancelled."""
+        error = None
+        try:
+            await _wait_past_cancellation(self._stop.reason)
+
+            snapshot_covers_log = False
+            if self._stop.phase is Phase.FINAL_SNAPSHOT:
+                snapshot_covers_log = await self._take_final_snapshot()
+            if self._stop.phase is Phase.FINAL_SNAPSHOT:  # nothing has cut the snapshot short
+                self.begin_close(self._timeouts.engine)
+
+            engine_error = await _wait_past_cancellation(self._engine_stopped)
+            error = self._save_outcome(applier, engine_error)
+
+            await self._stop_store(applier)
+            if not self._is_released:
+                await self._save_records(applier, snapshot_covers_log)
+            await in_thread(native.free)
+        except asyncio.CancelledError:
+            # The event loop is shutting down, so do the rest without awaiting.
+            self.close_hard()
+            raise
+        finally:
+            self._node.bridge.sources.detach(native.number)
+            await self.end(error)
+
+    # ---- noticing that the node must stop ----------------------------------------------------------------------------
 
     async def _supervise_applier(self, applier: Applier) -> None:
         """Closes the node if the applier exits first, because commands would no longer be applied."""
@@ -80,7 +110,7 @@ class Shutdown:
         def stop_gracefully() -> bool:
             # Before Python 3.11, Ctrl-C makes `asyncio.run` cancel all tasks at the same time.
             nonlocal was_cancelled
-            if was_cancelled or self._host.machine is None or self.is_requested:
+            if was_cancelled or self._host.machine is None or self._stop.phase >= Phase.CLOSING_ENGINE:
                 return False
             was_cancelled = True
             self.close_gracefully(_URGENT_CLOSE_S)
@@ -94,7 +124,7 @@ class Shutdown:
                 raise asyncio.CancelledError
         except asyncio.CancelledError:
             self._applier_done.set()
-            if was_cancelled or not self.is_finishing:
+            if was_cancelled or self._stop.phase < Phase.CLOSING_STORE:
                 await self._end_with_loop()
             raise
         except BaseException as error:
@@ -104,16 +134,16 @@ class Shutdown:
         finally:
             self._applier_done.set()
             if applier.fault is not None and not applier.fault_reported:
-                self.begin_close(_URGENT_CLOSE_S)
+                self.begin_close(_URGENT_CLOSE_S, Reason.STORE_FAILED)
 
     async def _end_with_loop(self) -> None:
         """Stops the node when the application cancels all tasks, which means that the event loop is shutting down."""
         self.begin_close(_URGENT_CLOSE_S)
         try:
             await self._node.ended.wait()
-            if self._finish_task is not None:
+            if self._stop_task is not None:
                 # Otherwise the event loop would be closed while that task still runs.
-                await asyncio.wait([self._finish_task])
+                await asyncio.wait([self._stop_task])
         finally:
             # This comes last, because it raises if warnings are treated as errors.
             warnings.warn(
@@ -122,7 +152,7 @@ class Shutdown:
                 stacklevel=1,
             )
 
-    # ---- asking the engine to stop -----------------------------------------------------------------------------------
+    # ---- beginning to stop -------------------------------------------------------------------------------------------
 
     @property
     def drain_timeout(self) -> float:
@@ -137,46 +167,21 @@ class Shutdown:
         The snapshot may take `shutdown_snapshot_timeout`, but with `limits_snapshot` no longer than `limit`.
         """
         node = self._node
-        machine = self._host.machine
         snapshot_limit = self._config.shutdown_snapshot_timeout
         if limits_snapshot and limit is not None:
             snapshot_limit = min(snapshot_limit, limit)
 
-        is_serving = node.is_open and node.applier is not None and not self.is_requested
-        if machine is None or snapshot_limit <= 0 or not is_serving:
+        is_serving = node.is_open and node.applier is not None and self._stop.phase < Phase.CLOSING_ENGINE
+        if self._host.machine is None or snapshot_limit <= 0 or not is_serving:
             self.begin_close(limit)
-        elif node.accepts_proposals:
-            node.reject_proposals()
-            tell(node.home, self._close_after_snapshot, machine, snapshot_limit, limit)
+        elif not self._stop.has_begun:
+            self._timeouts = _Timeouts(snapshot_limit, limit)
+            self._stop.advance(Phase.FINAL_SNAPSHOT, Reason.CLOSED)
+            node.discard_outboxes()
 
-    def _close_after_snapshot(self, machine: Machine, snapshot_limit: float, limit: float | None) -> None:
-        self._snapshot_task = self._node.create_task(self._final_snapshot(machine, snapshot_limit))
-        self._snapshot_task.add_done_callback(partial(self._on_snapshot_done, limit))
-
-    def _on_snapshot_done(self, limit: float | None, task: asyncio.Task[None]) -> None:
-        if task.cancelled() and not self.is_finishing:
-            self._node.log.warning(
-                "stopping without a final snapshot, because the event loop ended before close() had returned. Start "
-                "this node with the same code, and stop it again before you change a command"
-            )
-        self.begin_close(limit)
-
-    async def _final_snapshot(self, machine: Machine, limit: float) -> None:
-        checks = self._host.checks
-        is_allowed = checks is None or checks.allows_final_snapshot
-        if is_allowed and not self.is_requested:
-            self._snapshot_covers_log = await take_final_snapshot(self._node, machine, checks, limit)
-
-        if checks is not None and not self.is_requested and checks.replay.has_rewritten_history:
-            self._node.log.warning(
-                "stopping without a final snapshot, so that the previous code and environment can still rebuild the "
-                "acknowledged state. The next start replays the log; resolve the reported error before you change a "
-                "command"
-            )
-
-    def begin_close(self, limit: float | None) -> None:
+    def begin_close(self, limit: float | None, reason: Reason = Reason.CLOSED) -> None:
         """Asks the engine to stop the node within `limit` seconds. Thread-safe."""
-        self.is_requested = True
+        self._stop.advance(Phase.CLOSING_ENGINE, reason)
         native = self._node.native_or_none
         if native is None:
             return
@@ -192,38 +197,34 @@ class Shutdown:
             home = self._node.home
             tell(home, lambda: home.call_later(limit + _CLOSE_SLACK_S, self.on_engine_stopped, None))
 
-    # ---- after the engine has stopped --------------------------------------------------------------------------------
-
     def on_engine_stopped(self, error: RaftError | None) -> None:
-        self.is_finishing = True
+        """Called with CLOSED, which is the engine's last record, or if that is overdue. Thread-safe."""
+        self._stop.advance(Phase.CLOSING_STORE, Reason.ENGINE_STOPPED)
         self._engine_stopped.set(error)
 
-    async def _finish(self, applier: Applier, native: NativeNode) -> None:
-        """Completes the shutdown after the engine's last record.
+    # ---- the steps of `_stop_node` -----------------------------------------------------------------------------------
 
-        This task lasts as long as the node, because `asyncio.run` waits only for the tasks that it has cancelled.
-        """
-        with contextlib.suppress(asyncio.CancelledError):  # the event loop ends, so the applier's task closes the node
-            await self._engine_stopped.wait()
+    async def _take_final_snapshot(self) -> bool:
+        """Returns whether a snapshot covers every command in the log. It gives up when the engine has stopped."""
+        node, host = self._node, self._host
+        assert host.machine is not None
+        snapshot = asyncio.ensure_future(take_final_snapshot(node, host.machine, host.checks, self._timeouts.snapshot))
+        engine_stopped = asyncio.ensure_future(self._engine_stopped.wait())
+        with contextlib.suppress(asyncio.CancelledError):  # the event loop ends
+            await asyncio.wait([snapshot, engine_stopped], return_when=asyncio.FIRST_COMPLETED)
+        await cancel_all([snapshot, engine_stopped])
 
-        error = None
-        try:
-            error = self._save_outcome(applier, await self._engine_stopped.wait())
-            await self._stop_store(applier)
-            if self._snapshot_task is not None:
-                self._snapshot_task.cancel()
-                await asyncio.wait([self._snapshot_task])
-            self._record_last_command(applier)
-            if self._host.contact is not None and not self._is_released:
-                await self._host.contact.save(max(self._grace, _URGENT_CLOSE_S))
-            await in_thread(native.free)
-        except asyncio.CancelledError:
-            # The event loop is shutting down, so do the rest without awaiting.
-            self.close_hard()
-            raise
-        finally:
-            self._node.bridge.sources.detach(native.number)
-            await self.end(error)
+        if snapshot.cancelled():
+            if self._stop.phase < Phase.CLOSING_STORE:
+                node.log.warning(
+                    "stopping without a final snapshot, because the event loop ended before close() had returned. "
+                    "Start this node with the same code, and stop it again before you change a command"
+                )
+            return False
+        if (error := snapshot.exception()) is not None:
+            node.log.warning("stopping without a final snapshot: %s", text_of(error), exc_info=error)
+            return False
+        return snapshot.result()
 
     def _save_outcome(self, applier: Applier, error: RaftError | None) -> RaftError | None:
         """Saves the final status, and returns the error that stopped the node, or None after a close."""
@@ -234,7 +235,7 @@ class Shutdown:
             error = self._host.explain(error, applier.fault)
 
         last = node.save_final_status(error)
-        if error is None and not self.is_requested and last.role is Role.REMOVED:
+        if error is None and self._stop.reason.peek() is Reason.ENGINE_STOPPED and last.role is Role.REMOVED:
             # The node was not closed, so `terminate_on_remove` must have stopped it.
             return Removed(f"{node.name} was removed from its cluster, and terminate_on_remove is set", committed=None)
         return error
@@ -252,28 +253,30 @@ class Shutdown:
         await applier.snapshots.stopped(self._grace)
         await self._host.stop_queries(self._grace)
 
-    def _record_last_command(self, applier: Applier) -> None:
-        """Records up to which index the code of a `Replicated` class has run."""
+    async def _save_records(self, applier: Applier, snapshot_covers_log: bool) -> None:
+        """Records up to which index the code of a `Replicated` class has run, and its contact with the leader."""
         host = self._host
-        if host.checks is None or host.machine is None or self._is_released:
-            return
+        if host.checks is not None and host.machine is not None:
+            # Otherwise other members may have applied the rest of this node's log.
+            knows_last_command = snapshot_covers_log or not self._node.status().peers
+            if knows_last_command:
+                # The machine's index omits the entries that it could not decode.
+                host.checks.code.end(max(host.machine.index, applier.applied_index))
 
-        # Otherwise other members may have applied the rest of this node's log.
-        knows_last_command = self._snapshot_covers_log or not self._node.status().peers
-        if knows_last_command:
-            # The machine's index omits the entries that it could not decode.
-            host.checks.code.end(max(host.machine.index, applier.applied_index))
+        if host.contact is not None:
+            await host.contact.save(max(self._grace, _URGENT_CLOSE_S))
 
     async def end(self, error: RaftError | None) -> None:
         """Closes the store, leaves the bridge and notifies the waiters. This also ends a node that failed to open."""
         node = self._node
-        if node.home.is_closed():
+        if asyncio._get_running_loop() is not node.home:
             return  # the caller is being garbage collected, and `close_hard` has ended the node
 
-        self.is_finishing = True
+        self._stop.advance(Phase.CLOSING_STORE)
         node.events.end(error)
         try:
             await self._host.close(error)
+            self._stop.advance(Phase.STOPPED)
         finally:
             try:
                 await node.bridge.unregister(self._source, lambda: node.ended.set(error))
@@ -298,8 +301,8 @@ class Shutdown:
         other_loop = node.bridge.watch(asyncio.get_running_loop())
         if other_loop is None:
             await node.ended.wait()
-            if self._is_released and self._finish_task is not None:
-                await asyncio.wait([self._finish_task])
+            if self._is_released and self._stop_task is not None:
+                await asyncio.wait([self._stop_task])
             return
 
         while True:
@@ -328,8 +331,7 @@ class Shutdown:
 
     def close_hard(self) -> bool:
         """Closes the node without an event loop. Returns False if it could not be freed."""
-        self.is_requested = True
-        self.is_finishing = True
+        self._stop.advance(Phase.CLOSING_STORE, Reason.CLOSED)
 
         is_freed = True
         if (native := self._node.native_or_none) is not None:
@@ -347,5 +349,12 @@ class Shutdown:
         """Notifies everything that is waiting for events, shutdown or startup. The home loop may be closed."""
         node = self._node
         node.events.end_from_anywhere()
-        node.ended.set(node.stop_error or node.store_failure())
+        node.ended.set(self._stop.error or node.store_failure())
         node.started.set(node.closed_during_startup())
+
+
+async def _wait_past_cancellation(latch: Latch[T]) -> T:
+    """Ignores one cancellation. It means that the event loop ends, so the applier's task closes the node."""
+    with contextlib.suppress(asyncio.CancelledError):
+        return await latch.wait()
+    return await latch.wait()

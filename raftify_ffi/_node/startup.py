@@ -26,6 +26,7 @@ from .._util.monkey_patching import uses_gevent
 from .directory_conflict import DirectoryConflict, WorkerDismissed
 from .running import RunningNode
 from .shutdown import Shutdown
+from .stop_state import Phase, Reason
 from .store_host import StoreHost
 
 
@@ -106,7 +107,7 @@ class Startup:
             self._failure = error
             sources.started()
             # After a close, callers waiting for the node to stop get no error.
-            reason = error if isinstance(error, RaftError) and not self._shutdown.is_requested else None
+            reason = error if isinstance(error, RaftError) and not node.stop.has_begun else None
             await self._shutdown.end(reason)
             raise
 
@@ -118,10 +119,10 @@ class Startup:
         sources.started()
         self._report_periodically(native)
 
-        if self._shutdown.is_requested:
-            self._shutdown.begin_close(0)
+        if node.stop.reason.peek() is Reason.CLOSED:
+            self._shutdown.begin_close(0)  # the close came before the engine had a node
         await self._host.serving
-        if self._shutdown.is_requested:
+        if node.stop.reason.peek() in (Reason.CLOSED, Reason.STORE_FAILED):
             # The node also closes itself when its store fails, and then has a reason to report.
             failure = await node.ended.wait() if applier.fault is not None else None
             raise failure or node.closed_during_startup()
@@ -134,7 +135,7 @@ class Startup:
         directory = resolved(Path(log_dir, name))
         await self._before_open(directory)
 
-        while not self._shutdown.is_requested:
+        while not node.stop.has_begun:
             has_read_store = False
             try:
                 store_settings = await self._host.open(directory)
@@ -149,11 +150,11 @@ class Startup:
         checks = self._host.checks
         if checks is not None and checks.replay.needs_dry_run:
             self._conflict.check_free(directory)  # a node that stops gracefully leaves nothing to replay
-            await checks.replay.dry_run(lambda: self._shutdown.is_requested)
+            await checks.replay.dry_run(lambda: self._node.stop.has_begun)
 
     async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> NativeNode:
         node = self._node
-        if self._shutdown.is_requested:
+        if node.stop.has_begun:
             raise node.closed_during_startup()
 
         opening = Opening(
@@ -196,7 +197,7 @@ class Startup:
 
     def _report_periodically(self, native: NativeNode) -> None:
         """Tells the engine what changes without notice: the levels of the loggers, and the use of the shares."""
-        if self._shutdown.is_finishing:
+        if self._node.stop.phase >= Phase.CLOSING_STORE:
             return
         self._node.home.call_later(LEVEL_POLL_INTERVAL_S, self._report_periodically, native)
 

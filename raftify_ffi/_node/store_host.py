@@ -298,6 +298,5 @@ class StoreHost:
         if self.machine is not None:
             self.machine.detach()
         await self.store.close()
-        self._node.closed_store = self.store
         if self.checks is not None:
             await self.checks.close()

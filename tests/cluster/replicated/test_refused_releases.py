@@ -348,8 +348,8 @@ def startup_ends_while_closing() -> Iterator[None]:
     """Delays the engine's report that it is listening until the node begins to close, as a busy event loop can."""
     on_listening, begin_close = StoreHost.on_listening, Shutdown.begin_close
 
-    def close_and_report(shutdown: Shutdown, limit: float | None) -> None:
-        begin_close(shutdown, limit)
+    def close_and_report(shutdown: Shutdown, *arguments: Any) -> None:
+        begin_close(shutdown, *arguments)
         on_listening(shutdown._host)
 
     with mock.patch.object(StoreHost, "on_listening"), mock.patch.object(Shutdown, "begin_close", close_and_report):

@@ -56,15 +56,23 @@ async def test_an_anyio_scope_ends_after_the_final_snapshot(tmp_path, program):
     assert list(tmp_path.glob("node-1/snapshots/*.snapshot"))
 
 
+async def abandon_close(directory, iterations):
+    raft = build(directory)
+    await raft.run()
+    await raft.call(Accounts.deposit, "ann")
+    closing = asyncio.create_task(raft.close())
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    closing.cancel()
+
+
+@pytest.mark.filterwarnings("ignore:node 1 was closed because its event loop ended")
+def test_an_event_loop_that_ends_just_before_the_final_snapshot_waits_for_it(tmp_path):
+    asyncio.run(abandon_close(tmp_path, iterations=1))
+    assert list(tmp_path.glob("node-1/snapshots/*.snapshot"))
+
+
 @pytest.mark.filterwarnings("ignore:node 1 was closed because its event loop ended")
 def test_an_event_loop_that_ends_during_the_final_snapshot_causes_a_warning(tmp_path, caplog):
-    async def main():
-        raft = build(tmp_path)
-        await raft.run()
-        await raft.call(Accounts.deposit, "ann")
-        closing = asyncio.create_task(raft.close())
-        await asyncio.sleep(0)
-        closing.cancel()
-
-    asyncio.run(main())
+    asyncio.run(abandon_close(tmp_path, iterations=2))
     assert "the event loop ended before close() had returned" in caplog.text
