@@ -85,11 +85,6 @@ class StateAccounts:
         self.ledger.by_prefix.clear()
         self._attach(state)
 
-    def release_state(self) -> None:
-        """Drops all references to the state, without changing its accounts. The application may still use it."""
-        self.ledger, self.prefixes = Ledger(), None
-        del self._state, self._contents, self._evicting, self._hinting, self._bursting
-
     def _attach(self, state: Replicated) -> None:
         self._state, self._contents = state, _Contents(state)
         #: Whether the ledger has the size of the whole state.
@@ -100,6 +95,11 @@ class StateAccounts:
         self.ledger.attach(_accounts_of(self._contents.containers), _accounts_of(by_prefix))
         self._evicting, self._hinting = self._hooks("__raftify_evictable__"), self._hooks("__raftify_quota_hints__")
         self._bursting = self._hooks("__raftify_burst_factor__")
+
+    def release_state(self) -> None:
+        """Drops all references to the state, without changing its accounts. The application may still use it."""
+        self.ledger, self.prefixes = Ledger(), None
+        del self._state, self._contents, self._evicting, self._hinting, self._bursting
 
     def _hooks(self, name: str) -> list[tuple[Path, Replicated, Any]]:
         bases = ((path, part, vars(base)) for path, part in self._contents.parts for base in type(part).__mro__)
