@@ -29,6 +29,7 @@ from .._model.address import local_address
 from .._model.config import Config
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import SnapshotInfo, Status
+from .._model.store_interface import Store
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
 from .._replicated.api.classes import (
@@ -47,6 +48,7 @@ from .._replicated.api.nodes import Machine, answer_local_query
 from .query_batches import QueryBatches
 from .read import Read
 from .running import RunningNode
+from .stop_state import Phase
 from .wait_reason import awaited
 
 P = ParamSpec("P")
@@ -70,10 +72,12 @@ class _QueryRoute:
 class NodeCaller(Caller):
     """Calls a cluster through one of its members, which may not have started yet."""
 
-    def __init__(self, node_id: int, config: Config, store: Any, machine: Machine | None) -> None:
+    def __init__(self, node_id: int, config: Config, store: Any, node_store: Store, machine: Machine | None) -> None:
+        """`store` is the application's object, and `node_store` is what the node calls."""
         # The machine clears its cache when another version or library format becomes active.
         super().__init__(Routes() if machine is None else machine.part_methods, config.tls)
         self._node_id, self._store = node_id, store
+        self._node_store = node_store
         self.config = config
         #: The machine that keeps the state if the store derives from `Replicated`.
         self.machine = machine
@@ -86,8 +90,8 @@ class NodeCaller(Caller):
         # The parts of a node refer to each other, so only a full garbage collection frees them. The state
         # can be large, and no call can reach it any more.
         node = self.running
-        if node is not None and node.closed_store is not None:
-            node.closed_store.release_state()
+        if node is not None and node.stop.phase is Phase.STOPPED:
+            self._node_store.release_state()
 
     def state(self) -> Any:
         """Returns the store, which becomes a different object when a new version is activated."""
@@ -309,8 +313,9 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
         return timeout
     limit = seconds(timeout, node.request_timeout)
     since = time.monotonic()
-    begun, ended = asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(node.ended.wait())
-    rejected = asyncio.ensure_future(machine.rejected.wait())
+    bootstrap = machine.bootstrap
+    begun, ended = asyncio.ensure_future(bootstrap.begun.wait()), asyncio.ensure_future(node.ended.wait())
+    rejected = asyncio.ensure_future(bootstrap.rejected.wait())
     # The engine fails this read immediately if the application is too old, or the state is invalid.
     serves = asyncio.ensure_future(node.request(NativeNode.read, limit, node.request_timeout))
     try:
@@ -325,11 +330,11 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
             if rejected.done():
                 raise plain_copy(rejected.result())
             name = machine.interface.cls.__name__
-            reason = machine.obstacle or f"no leader has written the initial state of {name} yet"
-            if not machine.obstacle and (now := node.status()).leader_id is None:
+            reason = bootstrap.obstacle or f"no leader has written the initial state of {name} yet"
+            if not bootstrap.obstacle and (now := node.status()).leader_id is None:
                 reason += f": {awaited(now, {})}. To wait longer, first call wait_for(ready=True, timeout=…)"
-            elif not machine.obstacle and machine.problems:
-                reason += f": {machine.problems[0]}"
+            elif not bootstrap.obstacle and bootstrap.problems:
+                reason += f": {bootstrap.problems[0]}"
             raise RaftTimeout(f"{node.name}: timed out after {limit:g} s: {reason}", retryable=True)
     finally:
         for waiting in (begun, ended, rejected, serves):

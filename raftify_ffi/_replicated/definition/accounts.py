@@ -96,6 +96,11 @@ class StateAccounts:
         self._evicting, self._hinting = self._hooks("__raftify_evictable__"), self._hooks("__raftify_quota_hints__")
         self._bursting = self._hooks("__raftify_burst_factor__")
 
+    def release_state(self) -> None:
+        """Drops all references to the state, without changing its accounts. The application may still use it."""
+        self.ledger, self.prefixes = Ledger(), None
+        del self._state, self._contents, self._evicting, self._hinting, self._bursting
+
     def _hooks(self, name: str) -> list[tuple[Path, Replicated, Any]]:
         bases = ((path, part, vars(base)) for path, part in self._contents.parts for base in type(part).__mro__)
         return [(path, part, members[name]) for path, part, members in bases if name in members]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
@@ -29,7 +29,8 @@ from ..snapshot.read_back import ReadBack
 from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
-from .code_checks import CodeChecks
+from .class_facts import ClassFacts
+from .host import MachineHost
 from .next_state import NextState, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
 from .slices import Slices
@@ -48,8 +49,8 @@ class Upgradable(Protocol):
     state: Replicated
     versions: Versions
     has_begun: bool
-    obstacles: Mapping[int, str]
-    code_checks: CodeChecks | None
+    facts: ClassFacts
+    node_host: MachineHost
     snapshot_is_due: asyncio.Event
     size: StateSize
 
@@ -66,8 +67,6 @@ class Activation:
     def __init__(self, machine: Upgradable, moment: Moment) -> None:
         self._machine = machine
         self._moment = moment
-        #: Returns the hash that the entry at an index has activated, or `""`. The node sets it.
-        self.activated_hash: Callable[[int], Awaitable[str]] | None = None
         #: Whether the state may be partly changed or undone, so that no background task may read it.
         self.is_running = False
         #: True from the first call of the application's method until the state is activated or undone.
@@ -91,9 +90,9 @@ class Activation:
         version = machine.interface.version + 1
         if not machine.has_begun or version not in machine.declared:
             return ""
-        if obstacle := machine.obstacles.get(version):
+        if obstacle := machine.facts.obstacles.get(version):
             return obstacle
-        return machine.code_checks.obstacle_to(version) if machine.code_checks else ""
+        return machine.node_host.code_checks.obstacle_to(version)
 
     async def advance_to(self, version: int, index: int) -> None:
         """Activates each version up to this one, at the entry with this index."""
@@ -126,26 +125,33 @@ class Activation:
         """Lets the logged hash decide which new alarm handlers are commands, so that a replay agrees with the first run."""
         machine = self._machine
         new = machine.declared[machine.interface.version + 1]
-        if self.activated_hash is None or not (undecided := undecided_handlers(machine.interface, new)):
+        undecided = undecided_handlers(machine.interface, new)
+        if not undecided:
             return
+        activated_hash = await machine.node_host.activated_hash(index)
+        if activated_hash is None:
+            return
+
         by_hash = undecorated_by_hash(new.with_private_handlers(frozenset()))
-        undecorated = by_hash.get(await self.activated_hash(index), undecided)
+        undecorated = by_hash.get(activated_hash, undecided)
         machine.declared = interfaces_for_activation(machine.declared, machine.interface, undecorated)
         machine.interfaces = in_format(machine.declared, machine.interface.format)
 
     async def _checked_upgrade_to(self, new: Interface, index: int) -> None:
         machine = self._machine
-        if machine.code_checks is None:
-            return await self._upgrade_to(new)
-        await machine.code_checks.check_cluster(machine.interface.version, index)
-        machine.code_checks.check_activation(new.version, index)
+        checks = machine.node_host.code_checks
+        await checks.check_cluster(machine.interface.version, index)
+        checks.check_activation(new.version, index)
+        if index <= checks.replays_until:
+            machine.node_host.replay_checks.note_replayed(index)
+
         try:
             await self._upgrade_to(new)
         except Exception as error:
             if not is_node_fault(error):
-                machine.code_checks.record_activation(new.version, index, has_failed=True)
+                checks.record_activation(new.version, index, has_failed=True)
             raise
-        machine.code_checks.record_activation(new.version, index, has_failed=False)
+        checks.record_activation(new.version, index, has_failed=False)
 
     async def _upgrade_to(self, new: Interface) -> None:
         machine = self._machine
