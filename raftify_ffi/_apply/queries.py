@@ -29,7 +29,7 @@ from .._model.store import contiguous_bytes
 from .._util.tracebacks import drop_tracebacks
 from .applier import Applier
 from .query import Query
-from .query_line import QueryLine, QuerySkipped, Ticket, current_ticket
+from .query_queue import QueryQueue, QuerySkipped, Ticket, current_ticket
 from .query_threads import QueryThreads
 from .replies import text_of
 from .scheduler import TURN_SECONDS
@@ -51,7 +51,7 @@ class Queries:
         #: Queries that have not started, by token.
         self._waiting: dict[int, tuple[Ticket, bytes]] = {}
         #: Their order, if they run on the event loop. The threads have their own line.
-        self._line: QueryLine[int] = QueryLine(self._waiting.__contains__)
+        self._line: QueryQueue[int] = QueryQueue(self._waiting.__contains__)
         #: The queries that had to wait for a thread, by token.
         self._queued: dict[int, tuple[Ticket, Query]] = {}
         self._late_check: asyncio.TimerHandle | None = None

@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from .._model.call_format import name_of_call
-from .query_line import NO_DEADLINE, Ticket
+from .query_queue import NO_DEADLINE, Ticket
 
 #: Encoding a result makes several copies of it, so queries take turns at that. They hold the GIL meanwhile anyway. A
 #: result of this size keeps the turn until it has been delivered.

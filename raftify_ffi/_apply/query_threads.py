@@ -7,7 +7,7 @@ Queries are arbitrary Python code: they can take any amount of time, and cannot 
                        └─► takes longer: the event loop continues, and gets the result later
 
 Queries that arrive together are sent to one thread together, because waking a thread costs more than most
-queries do. If one of them is slow, the rest move to other threads. `QueryLine` decides their order.
+queries do. If one of them is slow, the rest move to other threads. `QueryQueue` decides their order.
 
 Nothing is applied while a query runs, because it must see a consistent state. But commands wait only for a limited
 time. After that they proceed, and the query is abandoned: its caller gets an error, and although the query keeps
@@ -33,7 +33,7 @@ from .._ffi.logs import NodeLog
 from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
 from .query import Query
-from .query_line import QueryLine, Ticket
+from .query_queue import QueryQueue, Ticket
 
 #: The advice included in messages about slow queries.
 SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
@@ -164,7 +164,7 @@ class QueryThreads:
         #: The abandoned queries that still occupy a thread, although they have had `patience` seconds to finish.
         self._lost: set[Query] = set()
         #: Queries waiting for a thread, and whether `_flush` is scheduled.
-        self._line = QueryLine(Query.is_waiting)
+        self._line = QueryQueue(Query.is_waiting)
         self._is_due = False
         #: What limits the threads of a backlog and of reruns, and the timer that calls `_flush` once they may start.
         self._useful_threads = _MAX_THREADS

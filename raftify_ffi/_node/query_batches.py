@@ -15,7 +15,7 @@ from contextvars import Context
 from functools import partial
 
 from .._apply.query import Query, Work
-from .._apply.query_line import NO_DEADLINE, Ticket
+from .._apply.query_queue import NO_DEADLINE, Ticket
 from .._apply.query_threads import SLOW_QUERY_ADVICE
 from .._bridge.reads import Barrier
 from .._errors import OverloadTimeout, RaftError, RaftTimeout, plain_copy

@@ -13,7 +13,7 @@ from .._apply.applier import Applier
 from .._apply.byte_store import ByteStore
 from .._apply.faults import LocalFault
 from .._apply.queries import Queries
-from .._apply.query_line import Ticket
+from .._apply.query_queue import Ticket
 from .._apply.query_threads import QueryThreads
 from .._apply.reused_stores import reset_if_reused
 from .._apply.store_code import store_code_id

@@ -6,17 +6,17 @@ import asyncio
 import math
 import time
 
-from ..._apply.query_line import QueryLine, QuerySkipped, Ticket
+from ..._apply.query_queue import QueryQueue, QuerySkipped, Ticket
 from ..._util.threads import resolve
 
 
 class ThreadTurns:
-    """A semaphore whose waiters are served in the order of a `QueryLine`."""
+    """A semaphore whose waiters are served in the order of a `QueryQueue`."""
 
     def __init__(self, threads: int) -> None:
         self._free = threads
         #: Each future receives whether its query got a thread.
-        self._line: QueryLine[asyncio.Future[bool]] = QueryLine(lambda turn: not turn.done())
+        self._line: QueryQueue[asyncio.Future[bool]] = QueryQueue(lambda turn: not turn.done())
 
     def locked(self) -> bool:
         return not self._free

@@ -12,7 +12,7 @@ import pytest
 
 from raftify_ffi import OverloadTimeout, RaftServiceClient, RaftTimeout, Replicated, command, kit, query
 from raftify_ffi._apply import query_threads
-from raftify_ffi._apply.query_line import NO_DEADLINE, QueryLine, Ticket
+from raftify_ffi._apply.query_queue import NO_DEADLINE, QueryQueue, Ticket
 from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._sql.node.thread_turns import ThreadTurns
 from support.harness import one_node
@@ -220,7 +220,7 @@ def test_a_backlog_uses_only_the_threads_that_help(monkeypatch, thread_cpu, proc
 
 @pytest.mark.parametrize("seed", range(3))
 def test_busy_callers_get_equal_time_and_reruns_a_fifth(seed):
-    rng, line = random.Random(seed), QueryLine(lambda _: True)
+    rng, line = random.Random(seed), QueryQueue(lambda _: True)
     callers = [Ticket(caller) for caller in range(rng.randint(1, 5))]
     costs = {ticket: rng.uniform(0.002, 0.04) for ticket in [*callers, Ticket(is_rerun=True)]}
     used = dict.fromkeys(costs, 0.0)
@@ -238,7 +238,7 @@ def test_busy_callers_get_equal_time_and_reruns_a_fifth(seed):
 
 
 def test_a_query_yields_to_newer_ones_after_half_of_its_wait():
-    line = QueryLine(lambda _: True)
+    line = QueryQueue(lambda _: True)
     for name, since, wait in [("old", 0, 10), ("new", 4, 10), ("patient", 4, math.inf)]:
         line.put(Ticket.within(since, wait), name)
     assert [line.take(1, 6)[0][1] for _ in range(3)] == ["new", "old", "patient"]

@@ -86,7 +86,7 @@ class _Lane(Generic[T]):
         return [source.popleft() for _ in range(count)]
 
 
-class QueryLine(Generic[T]):
+class QueryQueue(Generic[T]):
     """The waiting queries of one node."""
 
     def __init__(self, is_waiting: Callable[[T], bool]) -> None:
