@@ -9,10 +9,11 @@ from contextvars import Context
 from time import monotonic
 from typing import Any, Final
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from .._model.call_format import name_of_call
-from .query_queue import NO_DEADLINE, Ticket
+from .decimal_context import DecimalContext
+from .query_ticket import NO_DEADLINE, Ticket
 
 #: Encoding a result makes several copies of it, so queries take turns at that. They hold the GIL meanwhile anyway. A
 #: result of this size keeps the turn until it has been delivered.
@@ -28,26 +29,42 @@ class GivenUp(Exception):
     """The query took too long and was abandoned. Its result is discarded."""
 
 
+class QueryEnvironment:
+    """What the queries of one node share while they run."""
+
+    def __init__(self, decimal_context: DecimalContext) -> None:
+        self.decimal_context = decimal_context
+        #: Held by the query whose turn it is to encode its result.
+        self.encoding = threading.Lock()
+        #: Guards `is_encoding` and `is_given_up`, so that no query gets both.
+        self.transition = threading.Lock()
+
+
 class Query(Struct, eq=False):
-    """A query that runs, or waits for its turn."""
+    """A query that runs, or waits for its turn.
+
+    Hundreds of these are alive at once. Every further object that one of them owns makes the garbage collector run more
+    often.
+    """
 
     work: Work
-    #: The method's name, the encoded path to its part, and its encoded arguments. For a client's query, the first two
-    #: are empty and `data` is the whole call.
+    #: The method's name, that name and the path to its part in encoded form, and its encoded arguments. For a client's
+    #: query, the first two are empty and `data` is the whole call.
     method: str
-    path: bytes
+    prefix: bytes
     data: bytes
+    environment: QueryEnvironment
     #: Receives the outcome. Cancelling it drops or abandons the query.
     future: asyncio.Future[Any]
     #: A copy of its caller's context variables. It runs in them on a thread and on the event loop alike.
     context: Context
     #: If several callers share it, this becomes the ticket of the one whose turn comes first.
     ticket: Ticket = NO_DEADLINE
-    #: Whether it has left the line for a thread.
+    #: Whether it has been given to a thread, or has run on the event loop.
     is_taken: bool = False
+    #: What `FastQueries` knows it by. Empty if it is too large for that.
+    key: bytes = b""
 
-    #: The lock for encoding a result, if it runs on a thread.
-    _turn: threading.Lock | None = None
     has_turn: bool = False
     #: When it began, and how long it took.
     begun: float = 0.0
@@ -55,10 +72,8 @@ class Query(Struct, eq=False):
     result: bytes | None = None
     error: BaseException | None = None
     has_ended: bool = False
+    is_encoding: bool = False
     is_given_up: bool = False
-    #: The thread acquires this to encode the result, or the event loop to abandon the query. It is never released, so only
-    #: one of them succeeds.
-    _claim: threading.Lock = field(default_factory=threading.Lock)
 
     @property
     def name(self) -> str:
@@ -67,37 +82,53 @@ class Query(Struct, eq=False):
     def is_waiting(self) -> bool:
         return not (self.is_taken or self.future.done())
 
-    def run(self, turn: threading.Lock | None = None) -> None:
-        """Runs the query. Called on the thread."""
-        self._turn = turn
+    def run_on_thread(self) -> None:
         self.begun = monotonic()
         try:
+            self.context.run(self.environment.decimal_context.enter)
             self.result = self.context.run(self.work, self.data, self._begin_encoding)
         except BaseException as error:
             if not self.is_given_up:  # the traceback would keep the discarded result in a reference cycle
                 self.error = error
         self.seconds = monotonic() - self.begun
+        del self.context  # otherwise a batch would keep the copies of all its queries
+
         if self.result is None or len(self.result) < _LARGE_RESULT_BYTES:
             self.end_turn()
         self.has_ended = True
 
+    def run_on_loop(self) -> None:
+        """Runs the query. After Ctrl-C, it has no outcome, and can run again."""
+        self.begun = monotonic()
+        try:
+            self.context.run(self.environment.decimal_context.enter)
+            self.result = self.context.run(self.work, self.data, None)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            self.error = error
+        self.seconds = monotonic() - self.begun
+        self.is_taken = self.has_ended = True
+        del self.context
+
     def _begin_encoding(self) -> None:
         """From here on the query cannot be abandoned, because the state must not change while the codec reads it."""
-        if not self._claim.acquire(False):
-            self.is_given_up = True
-            raise GivenUp
-        if self._turn is not None:
-            self.has_turn = self._turn.acquire(True, _MAX_TURN_WAIT_S)
+        environment = self.environment
+        with environment.transition:
+            if self.is_given_up:
+                raise GivenUp
+            self.is_encoding = True
+        self.has_turn = environment.encoding.acquire(True, _MAX_TURN_WAIT_S)
 
     def end_turn(self) -> None:
-        if self.has_turn and self._turn is not None:
+        if self.has_turn:
             self.has_turn = False
-            self._turn.release()
+            self.environment.encoding.release()
 
     def give_up(self) -> bool:
         """Abandons the query so that commands can proceed. Returns False if it is already encoding its result."""
-        if self._claim.acquire(False):
-            self.is_given_up = True
+        with self.environment.transition:
+            self.is_given_up = not self.is_encoding
         return self.is_given_up
 
     def fail(self, error: BaseException) -> None:

@@ -1,22 +1,27 @@
-"""Decides which waiting queries run next (S46, queries under overload). It has no I/O and no clock.
+"""The queue in which Python's queries wait, for the event loop or for a thread (S46, queries under overload).
 
 - The caller whose queries have recently taken the least time goes first.
 - Calls go before the reruns of watches, which still get a fifth of the time while both wait.
 - One caller's queries keep their order. But one that has used half of its wait yields to newer
   ones, so that under overload a query starts with enough time left to finish.
+- A query that has used all of its wait is skipped, unless a pause of the store explains the delay.
 """
 
 from __future__ import annotations
 
+import asyncio
 import math
+import time
 from collections import deque
 from collections.abc import Callable, Reversible
-from contextvars import ContextVar
+from contextvars import Context
 from typing import Final, Generic, TypeVar
 
-from msgspec import Struct
+from .query_ticket import Ticket
 
 T = TypeVar("T")
+#: Queries that have arrived together, and share a ticket.
+Group = tuple[Ticket, list[T]]
 
 #: The time that waiting reruns earn for each second of calls.
 _RERUN_RATIO: Final = 0.25
@@ -24,83 +29,47 @@ _MAX_RERUN_CREDIT_S: Final = 0.25
 #: The callers' recorded times are halved after this much work, and forgotten below the minimum.
 _USAGE_HALF_LIFE_S: Final = 1.0
 _MIN_USAGE_S: Final = 0.001
-#: The part of its time that a query keeps for running, as in the engine's `query_line.rs`.
-_RUN_SHARE: Final = 1 / 6
-_MAX_RUN_MARGIN_S: Final = 1.0
-
-
-class Ticket(Struct, frozen=True, gc=False):
-    """A query's caller, and how long it may wait. Times are from `time.monotonic()`."""
-
-    #: A client's connection, or 0 for the node's own process.
-    caller: int = 0
-    is_rerun: bool = False
-    yields_at: float = math.inf
-    start_by: float = math.inf
-
-    @staticmethod
-    def within(now: float, wait: float, caller: int = 0, *, is_rerun: bool = False) -> Ticket:
-        return Ticket(caller, is_rerun, now + wait / 2, now + wait)
-
-    @staticmethod
-    def before_deadline(now: float, deadline: float) -> Ticket:
-        """Returns the ticket of a query that does not go through the engine."""
-        left = deadline - now
-        return Ticket.within(now, left - min(left * _RUN_SHARE, _MAX_RUN_MARGIN_S))
-
-    def outlasts(self, other: Ticket, now: float) -> bool:
-        """Returns whether this query may wait for over twice as long as `other` could at first."""
-        half_wait = other.start_by - other.yields_at
-        return self.start_by - now > 4 * half_wait
-
-
-NO_DEADLINE: Final = Ticket()
-#: The ticket of the running async query, for a store that has a line of its own.
-current_ticket: Final = ContextVar("raftify_query_ticket", default=NO_DEADLINE)
-
-
-class QuerySkipped(Exception):
-    """The query has waited in a store's own line for longer than its ticket allows."""
+_MIN_LATE_CHECK_INTERVAL_S: Final = 0.01
 
 
 class _Lane(Generic[T]):
     """One caller's calls, or its reruns."""
 
     def __init__(self) -> None:
-        self.recent: deque[tuple[Ticket, T]] = deque()
-        self.yielded: deque[tuple[Ticket, T]] = deque()
+        self.recent: deque[Group[T]] = deque()
+        self.yielded: deque[Group[T]] = deque()
 
-    def take(self, count: int, now: float) -> list[tuple[Ticket, T]]:
-        recent = self.recent
+    def next_groups(self, now: float) -> deque[Group[T]]:
+        """Returns the groups that go first."""
+        recent, yielded = self.recent, self.yielded
         while recent and recent[0][0].yields_at <= now:
-            self.yielded.append(recent.popleft())
+            yielded.append(recent.popleft())
 
-        source = recent or self.yielded
-        if recent and self.yielded and recent[0][0].outlasts(self.yielded[0][0], now):
-            source = self.yielded
-
-        if len(source) <= count:
-            taken = list(source)
-            source.clear()
-            return taken
-        return [source.popleft() for _ in range(count)]
+        if recent and yielded and recent[0][0].outlasts(yielded[0][0], now):
+            return yielded
+        return recent or yielded
 
 
 class QueryQueue(Generic[T]):
-    """The waiting queries of one node."""
+    """Orders waiting queries, and skips the late ones. Used on one event loop only."""
 
     def __init__(self, is_waiting: Callable[[T], bool]) -> None:
-        """`is_waiting` returns False for a query that has been cancelled or has an outcome."""
+        """`is_waiting` returns False for a query that has started, has been cancelled, or has an outcome."""
         self._is_waiting = is_waiting
         #: The lanes that are not empty, by caller.
         self._calls: dict[int, _Lane[T]] = {}
         self._reruns: dict[int, _Lane[T]] = {}
         self._length = 0
+
         #: The recent seconds of each caller's calls and reruns, and of all since the last halving.
         self._usage: dict[tuple[int, bool], float] = {}
         self._work = 0.0
         #: Reruns go first while this is positive.
         self._rerun_credit = 0.0
+
+        #: The timer that calls `_skip_late`, and when it does.
+        self._late_check: asyncio.TimerHandle | None = None
+        self._late_check_at = math.inf
 
     def __len__(self) -> int:
         return self._length
@@ -109,6 +78,8 @@ class QueryQueue(Generic[T]):
     def has_calls(self) -> bool:
         return bool(self._calls)
 
+    # ---- the order ---------------------------------------------------------------------------------------------------
+
     def _lane(self, ticket: Ticket) -> _Lane[T]:
         lanes = self._reruns if ticket.is_rerun else self._calls
         lane = lanes.get(ticket.caller)
@@ -116,21 +87,22 @@ class QueryQueue(Generic[T]):
             lane = lanes[ticket.caller] = _Lane()
         return lane
 
-    def put(self, ticket: Ticket, *queries: T) -> None:
-        recent = self._lane(ticket).recent
-        for query in queries:
-            recent.append((ticket, query))
+    def put(self, ticket: Ticket, queries: list[T]) -> None:
+        """Adds queries. The list then belongs to the queue."""
+        self._lane(ticket).recent.append((ticket, queries))
         self._length += len(queries)
+        self._check_late_at(ticket.start_by)
 
-    def put_back(self, taken: Reversible[tuple[Ticket, T]], now: float) -> None:
-        """Returns queries that were taken, but not started, to their places."""
-        for ticket, query in reversed(taken):
-            lane = self._lane(ticket)
-            target = lane.yielded if ticket.yields_at <= now else lane.recent
-            target.appendleft((ticket, query))
-            self._length += 1
+    def put_back(self, taken: Reversible[Group[T]], now: float) -> None:
+        """Returns the queries that were just taken, and still wait, to their places."""
+        for ticket, queries in reversed(taken):
+            if waiting := list(filter(self._is_waiting, queries)):
+                lane = self._lane(ticket)
+                groups = lane.yielded if ticket.yields_at <= now else lane.recent
+                groups.appendleft((ticket, waiting))
+                self._length += len(waiting)
 
-    def take(self, count: int, now: float, *, calls_only: bool = False) -> list[tuple[Ticket, T]]:
+    def take(self, count: int, now: float, *, calls_only: bool = False) -> list[Group[T]]:
         """Removes up to `count` calls, or as many reruns, in the order in which they should run.
 
         It removes at least one if there is any, but some may no longer be waiting.
@@ -139,27 +111,26 @@ class QueryQueue(Generic[T]):
         is_rerun = are_reruns_due and bool(self._reruns) and not calls_only
         lanes = self._reruns if is_rerun else self._calls
 
-        taken: list[tuple[Ticket, T]] = []
+        taken: list[Group[T]] = []
         for caller in sorted(lanes, key=lambda caller: self._usage.get((caller, is_rerun), 0.0)):
             lane = lanes[caller]
-            taken += lane.take(count - len(taken), now)
+            groups = lane.next_groups(now)
+            while groups and count:
+                ticket, queries = groups[0]
+                first = queries[:count]
+                del queries[:count]
+                if not queries:
+                    groups.popleft()
+
+                taken.append((ticket, first))
+                count -= len(first)
+                self._length -= len(first)
+
             if not (lane.recent or lane.yielded):
                 del lanes[caller]
-            if len(taken) == count:
+            if not count:
                 break
-        self._length -= len(taken)
         return taken
-
-    def drop_ended(self) -> None:
-        """Frees the queries at the front of each lane that no longer wait."""
-        for lanes in (self._calls, self._reruns):
-            for caller, lane in list(lanes.items()):
-                for queries in (lane.recent, lane.yielded):
-                    while queries and not self._is_waiting(queries[0][1]):
-                        queries.popleft()
-                        self._length -= 1
-                if not (lane.recent or lane.yielded):
-                    del lanes[caller]
 
     def charge(self, ticket: Ticket, seconds: float) -> None:
         """Records how long a query has run. That counts only if others are waiting."""
@@ -179,3 +150,66 @@ class QueryQueue(Generic[T]):
             self._rerun_credit = max(self._rerun_credit - seconds, lowest)
         elif self._reruns:
             self._rerun_credit = min(self._rerun_credit + seconds * _RERUN_RATIO, _MAX_RERUN_CREDIT_S)
+
+    # ---- queries that never start ------------------------------------------------------------------------------------
+
+    def drop_ended(self) -> None:
+        """Frees the groups at the front of each lane in which no query waits any more."""
+        for lanes in (self._calls, self._reruns):
+            for caller, lane in list(lanes.items()):
+                for groups in (lane.recent, lane.yielded):
+                    while groups and not any(map(self._is_waiting, groups[0][1])):
+                        self._length -= len(groups.popleft()[1])
+                if not (lane.recent or lane.yielded):
+                    del lanes[caller]
+
+    def clear(self) -> list[T]:
+        """Stops the timer, and removes and returns all queries."""
+        removed = [query for groups in self._all_groups() for _, queries in groups for query in queries]
+        self._calls.clear()
+        self._reruns.clear()
+        self._length = 0
+        self._cancel_late_check()
+        return removed
+
+    def _all_groups(self) -> list[deque[Group[T]]]:
+        lanes = [*self._calls.values(), *self._reruns.values()]
+        return [groups for lane in lanes for groups in (lane.recent, lane.yielded)]
+
+    def _check_late_at(self, start_by: float) -> None:
+        now = time.monotonic()
+        check_at = max(start_by, now + _MIN_LATE_CHECK_INTERVAL_S)
+        if check_at >= self._late_check_at:
+            return
+
+        self._cancel_late_check()
+        self._late_check_at = check_at
+        # The timer may outlive this caller, so it must not keep the caller's context variables.
+        self._late_check = asyncio.get_running_loop().call_later(check_at - now, self._skip_late, context=Context())
+
+    def _cancel_late_check(self) -> None:
+        if self._late_check is not None:
+            self._late_check.cancel()
+        self._late_check, self._late_check_at = None, math.inf
+
+    def _skip_late(self) -> None:
+        now = time.monotonic()
+        late: list[Group[T]] = []
+        next_check = math.inf
+        for groups in self._all_groups():
+            for _ in range(len(groups)):
+                ticket, queries = group = groups.popleft()
+                if ticket.is_late(now):
+                    late.append(group)
+                    self._length -= len(queries)
+                else:
+                    groups.append(group)
+                    next_check = min(next_check, ticket.start_by)
+        self.drop_ended()
+
+        self._cancel_late_check()
+        self._check_late_at(next_check)
+        for ticket, queries in late:
+            assert ticket.issuer is not None
+            for query in filter(self._is_waiting, queries):
+                ticket.issuer.skip(ticket, query)

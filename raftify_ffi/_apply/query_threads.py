@@ -7,7 +7,8 @@ Queries are arbitrary Python code: they can take any amount of time, and cannot 
                        └─► takes longer: the event loop continues, and gets the result later
 
 Queries that arrive together are sent to one thread together, because waking a thread costs more than most
-queries do. If one of them is slow, the rest move to other threads. `QueryQueue` decides their order.
+queries do. If one of them is slow, the rest move to other threads. `QueryQueue` decides their order, and
+`ThreadLimit` how many run at once.
 
 Nothing is applied while a query runs, because it must see a consistent state. But commands wait only for a limited
 time. After that they proceed, and the query is abandoned: its caller gets an error, and although the query keeps
@@ -22,81 +23,72 @@ import asyncio
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Final
+from typing import Final, Protocol
 
 from .._errors import Closed, RaftError, Refused
 from .._ffi.logs import NodeLog
 from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
-from .query import Query
-from .query_queue import QueryQueue, Ticket
+from .decimal_context import DecimalContext
+from .fast_queries import FastQueries
+from .query import Query, QueryEnvironment
+from .query_queue import Group, QueryQueue
+from .query_ticket import Ticket
+from .thread_limit import ThreadLimit
 
 #: The advice included in messages about slow queries.
 SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
 #: How long the event loop blocks on a thread, in seconds. Most queries finish within this time.
 _BLOCKING_WAIT_S: Final = 0.005
-#: A query faster than `_FAST_QUERY_S` runs on the event loop if it is repeated within `_REPEAT_WINDOW_S`, since the
-#: state is unlikely to have changed enough to make it slow.
-_FAST_QUERY_S: Final = 0.0005
-_REPEAT_WINDOW_S: Final = 1.0
-#: A query that blocked the event loop for `_LOOP_STALL_S` is kept off it for `_LOOP_BAN_S`. Both are in seconds.
-_LOOP_STALL_S: Final = 0.1
-_LOOP_BAN_S: Final = 600.0
-#: The maximum number of queries whose speed is remembered, and the maximum size of each in bytes.
-_MAX_TIMED_QUERIES: Final = 4096
-_MAX_TIMED_QUERY_BYTES: Final = 200
 #: Queries that take at least this many seconds are logged.
 _SLOW_QUERY_S: Final = 1.0
 #: The maximum number of threads. Further queries are queued.
 _MAX_THREADS: Final = 8
 #: The most queries that go to a thread together. Simple ones then finish well within `_BLOCKING_WAIT_S`.
 _MAX_BATCH_QUERIES: Final = 256
-#: A query that has run for this long no longer keeps others from using the remaining threads.
-_MAX_HOLD_UP_S: Final = 0.25
-#: The pause between slow reruns of watches, in which the event loop has the GIL to itself.
-_RERUN_PAUSE_S: Final = 0.001
-#: A batch was computing, rather than sleeping, if it used this much CPU time and its process this many cores.
-_MIN_COMPUTING_S: Final = 0.002
-_MIN_COMPUTING_CORES: Final = 0.2
-#: Threads that together use no more than this many cores leave the GIL free enough for the event loop.
-_UNCONTENDED_CORES: Final = 0.5
 
 _ticket_of: Final = attrgetter("ticket")
 
 
-def _useful_threads(seconds: float, thread_cpu: float, process_cpu: float) -> int:
-    """Returns how many threads a backlog should use, given the wall and CPU time of a slow query.
+class _Schedule(Protocol):
+    """The parts of `Scheduler` that say when queries may read the store."""
 
-    Threads that compete for the GIL finish no more queries, but each of them slows down the event loop.
-    """
-    if thread_cpu < _MIN_COMPUTING_S or process_cpu <= _MIN_COMPUTING_CORES * seconds:
-        return _MAX_THREADS
+    busy: bool
 
-    threads_for_busy_cores = round(process_cpu / seconds) + 1
-    uncontended_threads = int(_UNCONTENDED_CORES * seconds / thread_cpu)
-    return min(max(threads_for_busy_cores, uncontended_threads), _MAX_THREADS)
+    def postpone(self, read: Callable[[object], None]) -> bool: ...
+
+    def postpone_queries(self, run: Callable[[object], None]) -> bool: ...
+
+
+def _mark_as_taken(groups: list[Group[Query]]) -> list[Query]:
+    """Returns the queries that still waited. One that several callers share appears once, with its first ticket."""
+    queries = []
+    for ticket, group in groups:
+        for query in filter(Query.is_waiting, group):
+            query.ticket, query.is_taken = ticket, True
+            queries.append(query)
+    return queries
 
 
 class _Thread:
     """A worker thread that runs batches of queries, one query at a time."""
 
-    def __init__(self, turn: threading.Lock, ended: Callable[[_Thread, int], bool]) -> None:
-        self._turn = turn
+    def __init__(self, ended: Callable[[_Thread, int], bool]) -> None:
         #: Called on the worker thread after a batch that the event loop stopped waiting for. Returns False if the loop
         #: is closed.
         self._ended = ended
-        self._line: deque[Query] | None = None
+        self._batch: deque[Query] | None = None
         #: The number of batches so far.
         self.number = 0
         #: Whether the event loop has stopped waiting, and the query that was running at that point.
-        self.is_left = False
+        self.is_detached = False
         self.query: Query | None = None
         #: The process's CPU time at that point, the time itself, and this thread's CPU time for its last such batch.
-        self.process_cpu = self.left_at = self.cpu = 0.0
+        self.process_cpu = self.detached_at = self.cpu = 0.0
         # Each of these is released by one side to wake the other.
         self._begin, self._done = threading.Lock(), threading.Lock()
         self._begin.acquire()
@@ -106,27 +98,39 @@ class _Thread:
     def _run(self) -> None:
         while True:
             self._begin.acquire()
-            line, number = self._line, self.number
-            if line is None:
+            batch, number = self._batch, self.number
+            if batch is None:
                 return
             cpu = time.thread_time()
             while True:
                 try:
-                    line.popleft().run(self._turn)
+                    batch.popleft().run_on_thread()
                 except IndexError:
                     break
-            if self.is_left:
+            if self.is_detached:
                 self.cpu = time.thread_time() - cpu
             self._done.release()
-            # The event loop sets `is_left` before its final check of whether the batch has finished.
-            if self.is_left and not self._ended(self, number):
+            # The event loop sets `is_detached` before its final check of whether the batch has finished.
+            if self.is_detached and not self._ended(self, number):
                 return
 
-    def begin(self, line: deque[Query] | None) -> None:
+    def begin(self, batch: deque[Query] | None) -> None:
         """Gives the thread a batch of queries, or None to make it exit."""
-        self._line, self.query, self.is_left = line, None, False
+        self._batch, self.query, self.is_detached = batch, None, False
         self.number += 1
         self._begin.release()
+
+    def detach(self, first: Query) -> None:
+        """Notes that the event loop stops waiting, and takes back the queries that have not started, except `first`."""
+        self.is_detached = True
+        self.detached_at, self.process_cpu = time.monotonic(), time.process_time()
+
+        assert self._batch is not None
+        try:
+            while self._batch[-1] is not first:
+                self._batch.pop().is_taken = False
+        except IndexError:  # the thread has taken the last one
+            pass
 
     @property
     def runs_slow_query(self) -> bool:
@@ -144,118 +148,94 @@ class QueryThreads:
     def __init__(
         self,
         patience: float,
-        postpone: Callable[[Callable[[object], None]], bool],
+        schedule: _Schedule,
+        decimal_context: DecimalContext,
+        damage: Callable[[], RaftError | None],
         explain: Callable[[RaftError], RaftError],
         log: NodeLog,
     ) -> None:
         #: How long commands wait for a query, in seconds.
         self._patience = patience
-        #: `Scheduler.postpone_queries` of the store.
-        self._postpone = postpone
+        self._schedule = schedule
+        #: Returns an error if a store method has failed partway, so that nobody may read the store.
+        self._damage = damage
         #: Adds the reason to a `Closed` error if the node has failed.
         self._explain = explain
         self._log = log
         self._loop = asyncio.get_running_loop()
-        #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
-        self._quick: dict[tuple[str, bytes, bytes], float] = {}
-        self._encoding = threading.Lock()
+        self.environment = QueryEnvironment(decimal_context)
+        self._fast_queries = FastQueries()
+
+        #: The queries that wait for a thread or for a store method, and whether `_flush` is scheduled.
+        self._queue = QueryQueue(Query.is_waiting)
+        self._is_due = False
+        self._limit = ThreadLimit(_MAX_THREADS)
+        #: Calls `_flush` once the limit allows a further thread.
+        self._resume_timer: asyncio.TimerHandle | None = None
+
         self._threads: list[_Thread] = []
         self._idle: list[_Thread] = []
         #: The abandoned queries that still occupy a thread, although they have had `patience` seconds to finish.
         self._lost: set[Query] = set()
-        #: Queries waiting for a thread, and whether `_flush` is scheduled.
-        self._line = QueryQueue(Query.is_waiting)
-        self._is_due = False
-        #: What limits the threads of a backlog and of reruns, and the timer that calls `_flush` once they may start.
-        self._useful_threads = _MAX_THREADS
-        self._reruns_resume_at = 0.0
-        self._resume_timer: asyncio.TimerHandle | None = None
-        #: How many slow reruns have started since a fast one ended.
-        self._slow_reruns = 0
         #: Queries that are reading the store concurrently with the event loop.
         self.reading: set[Query] = set()
         #: Resolved when `reading` becomes empty.
         self._unread: asyncio.Future[None] | None = None
         self.is_stopped = False
 
-    # ---- queries -----------------------------------------------------------------------------------------------------
+    # ---- starting queries --------------------------------------------------------------------------------------------
 
-    def run(self, queries: Iterable[Query]) -> None:
-        """Runs the queries, and resolves their futures. Most have their outcome when this returns.
-
-        Must not be called while a store method is in progress.
-        """
-        if self.is_stopped:
-            for query in queries:
-                query.fail(self._closed())
+    def run(self, queries: list[Query], _: object = None) -> None:
+        """Runs the queries, and resolves their futures. Most have their outcome when this returns."""
+        if self.is_stopped or self._damage() is not None:
+            self._refuse(queries)
             return
 
-        begun = time.monotonic()
-        fast: deque[Query] = deque()
-        others = []
-        for query in queries:
-            last_fast = self._quick.get((query.method, query.path, query.data))
-            if last_fast is not None and 0.0 <= begun - last_fast < _REPEAT_WINDOW_S:
-                fast.append(query)
-            elif not query.future.done():
-                others.append(query)
-        if others and not fast and self._start_if_idle(others):
-            return
-        if others:
-            self._enqueue(others)
+        fast, others = self._fast_queries.split(queries, time.monotonic())
+        self._enqueue(others)
+        if fast and self._schedule.busy:
+            self._enqueue(fast)  # only the queue notices if they are late
+            self._schedule.postpone(partial(self.run, fast))
+        elif fast:
+            try:
+                self._run_on_loop(fast)
+            finally:  # also after Ctrl-C
+                if rest := list(filter(Query.is_waiting, fast)):
+                    self._enqueue(rest)
+                    self._flush_soon()
 
-        try:
-            while fast:
-                self._run_on_loop(fast[0])
-                fast.popleft()
-                if fast and time.monotonic() - begun > _BLOCKING_WAIT_S:
-                    break
-        finally:
-            if fast:  # the time is up, or Ctrl-C was pressed
-                self._enqueue(fast)
-                self._flush_soon()
-        if self._line and not self._is_due:
+        if self._is_due:
+            self._queue.drop_ended()
+        elif self._queue:
             self._flush()
-
-    def _start_if_idle(self, queries: list[Query]) -> bool:
-        """Starts a batch that has nothing to take turns with. If it is slow, its rest joins the line."""
-        is_idle = 0 < len(self._idle) == len(self._threads) and not (self._is_due or self._line)
-        if not is_idle or len(queries) > _MAX_BATCH_QUERIES or self._encoding.locked():
-            return False
-        if self._postpone(self._flush):
-            self._is_due = True
-            return False
-
-        for query in queries:
-            query.is_taken = True
-        self._hand_over(self._idle.pop(), queries, _BLOCKING_WAIT_S)
-        return True
-
-    def _enqueue(self, queries: Iterable[Query]) -> None:
-        for ticket, group in groupby(queries, _ticket_of):
-            self._line.put(ticket, *group)
 
     def share(self, query: Query, ticket: Ticket) -> None:
         """Lets a query that has been passed to `run` also start in the turn of another caller."""
         if query.is_waiting():
-            self._line.put(ticket, query)
+            self._queue.put(ticket, [query])
             self._flush_soon()
 
-    def _run_on_loop(self, query: Query) -> None:
-        if query.future.done():
-            return
-        query.begun = time.monotonic()
-        try:
-            query.result = query.context.run(query.work, query.data, None)
-        except KeyboardInterrupt:
-            raise
-        except BaseException as error:
-            query.error = error
-        query.seconds = time.monotonic() - query.begun
+    def _enqueue(self, queries: list[Query]) -> None:
+        for ticket, group in groupby(queries, _ticket_of):
+            self._queue.put(ticket, list(group))
 
-        self._settle(query)
-        if query.seconds >= _LOOP_STALL_S:
-            self._quick[query.method, query.path, query.data] = query.begun + _LOOP_BAN_S
+    def _refuse(self, queries: list[Query]) -> None:
+        for query in queries:
+            query.fail(self._damage() or self._closed())
+
+    def _run_on_loop(self, queries: list[Query]) -> None:
+        """Runs as many of the queries as the event loop has time for, and at least one."""
+        ends = time.monotonic() + _BLOCKING_WAIT_S
+        started = []
+        try:
+            for query in filter(Query.is_waiting, queries):
+                started.append(query)
+                query.run_on_loop()
+                self._fast_queries.ran_on_loop(query)
+                if time.monotonic() > ends:
+                    break
+        finally:  # also after Ctrl-C
+            self._settle([query for query in started if query.has_ended])
 
     def _flush_soon(self) -> None:
         if not self._is_due:
@@ -263,21 +243,23 @@ class QueryThreads:
             self._loop.call_soon(self._flush)
 
     def _flush(self, _: object = None) -> None:
-        """Dispatches one batch of the queued queries to a thread."""
+        """Starts one batch of the queued queries, if it may."""
         self._is_due = False
-        line = self._line
-        line.drop_ended()
-        if not line:
+        self._queue.drop_ended()
+        if not self._queue:
             return
-        if self._postpone(self._flush):
+        if self._damage() is not None:
+            self._refuse(self._queue.clear())
+            return
+        if self._schedule.postpone_queries(self._flush):
             self._is_due = True
             return
-        if self._encoding.locked():
+        if self.environment.encoding.locked():
             return  # they would wait for the turn anyway, and every further thread keeps the memory that it has freed
 
         if self._resume_timer is not None:
             self._resume_timer.cancel()
-        has_backlog = len(line) > _MAX_THREADS
+        has_backlog = len(self._queue) > _MAX_THREADS
         delay = self._next_start(has_backlog) - time.monotonic()
         if delay > 0:
             self._resume_timer = self._loop.call_later(delay, self._flush_soon)
@@ -287,38 +269,32 @@ class QueryThreads:
                 self._hand_over(thread, self._take(1), 0.0)
             else:
                 self._hand_over(thread, self._take(_MAX_BATCH_QUERIES), _BLOCKING_WAIT_S)
-        elif not self._threads:  # no thread could be started
-            for query in self._take(_MAX_BATCH_QUERIES):
-                query.run()
-                self._settle(query)
+        elif not self._threads:  # no thread could be started, so this one stands in
+            for query in _mark_as_taken(self._take(1)):
+                query.run_on_thread()
+                self._settle([query])
         elif len(self._lost) == len(self._threads):
             text = (
                 f"node {self._log.node_id} has no free query thread, because {len(self._lost)} abandoned queries are "
                 "still running; use another node, or restart this one"
             )
-            for query in self._take(len(line)):
+            for query in self._queue.clear():
                 query.fail(Refused(text, code="raftify.given_up", committed=False))
 
     def _next_start(self, has_backlog: bool) -> float:
         """Returns when the next batch may start, unless a running query ends earlier."""
-        start = 0.0 if self._line.has_calls else self._reruns_resume_at
-        if has_backlog and self._useful_threads < _MAX_THREADS:
-            running = sorted(thread.left_at for thread in self._threads if thread.query is not None)
-            if len(running) >= self._useful_threads:
-                start = max(start, running[-self._useful_threads] + _MAX_HOLD_UP_S)
+        start = 0.0 if self._queue.has_calls else self._limit.reruns_resume_at
+        if has_backlog:
+            slow_since = [thread.detached_at for thread in self._threads if thread.query is not None]
+            start = max(start, self._limit.backlog_resumes_at(slow_since))
         return start
 
-    def _take(self, count: int) -> list[Query]:
-        """Removes up to `count` queries from the line, and returns those whose callers still wait."""
+    def _take(self, count: int) -> list[Group[Query]]:
         now = time.monotonic()
-        queries = []
-        for ticket, query in self._line.take(count, now, calls_only=now < self._reruns_resume_at):
-            if query.is_waiting():
-                query.ticket, query.is_taken = ticket, True
-                queries.append(query)
-        if self._line:
+        groups = self._queue.take(count, now, calls_only=now < self._limit.reruns_resume_at)
+        if self._queue:
             self._flush_soon()
-        return queries
+        return groups
 
     def _free_thread(self) -> _Thread | None:
         if self._idle:
@@ -326,76 +302,61 @@ class QueryThreads:
         if len(self._threads) == _MAX_THREADS:
             return None
         try:
-            thread = _Thread(self._encoding, partial(tell, self._loop, self._ended))
+            thread = _Thread(partial(tell, self._loop, self._ended))
         except RuntimeError:  # the system is out of threads
             return None
         self._threads.append(thread)
         return thread
 
-    def _hand_over(self, thread: _Thread, queries: list[Query], seconds: float) -> None:
+    def _hand_over(self, thread: _Thread, groups: list[Group[Query]], seconds: float) -> None:
         """Passes queries to the thread, and waits up to `seconds` for it to finish."""
+        queries = _mark_as_taken(groups)
         if not queries:
             self._idle.append(thread)
             return
-        line = deque(queries)
-        thread.begin(line)
+        thread.begin(deque(queries))
 
         ended = False
-        back: set[Query] = set()
         try:
             ended = thread.has_ended(seconds)
         finally:  # also after Ctrl-C
             if not ended:
-                thread.is_left = True
-                thread.left_at, thread.process_cpu = time.monotonic(), time.process_time()
-                back = self._taken_back(line, queries[0])
+                thread.detach(queries[0])
+                self._queue.put_back(groups, thread.detached_at)
                 ended = thread.has_ended()
             if ended:
-                thread.is_left = False
+                thread.is_detached = False
                 self._idle.append(thread)
-            if self._line:
-                for query in queries:
-                    if query.has_ended:
-                        self._line.charge(query.ticket, query.seconds)
 
+            finished = []
             for query in queries:
                 if query.has_ended:
-                    self._settle(query)
-                elif query not in back:
-                    thread.query = query
-                    self.reading.add(query)
-                    if query.ticket.is_rerun:
-                        self._note_slow_rerun(thread.left_at)
-                    # Once its caller stops waiting for the query, commands need not wait for it either.
-                    query.future.add_done_callback(partial(self._caller_left, query))
+                    finished.append(query)
+                elif query.is_taken:
+                    self._continue_in_background(thread, query)
+            self._settle(finished)
 
-    def _note_slow_rerun(self, now: float) -> None:
-        """Makes a series of slow reruns run one at a time, if they compete for the CPU."""
-        self._slow_reruns += 1
-        if self._useful_threads < min(self._slow_reruns, _MAX_THREADS):
-            self._reruns_resume_at = now + _MAX_HOLD_UP_S
+            if self._queue:
+                for query in finished:
+                    self._queue.charge(query.ticket, query.seconds)
+                self._flush_soon()
 
-    def _taken_back(self, line: deque[Query], first: Query) -> set[Query]:
-        """Requeues and returns the queries that the thread has not started, except for the first."""
-        back: deque[Query] = deque()
-        try:
-            while line[-1] is not first:
-                back.appendleft(line.pop())
-        except IndexError:  # the thread has taken the last one
-            pass
-        if back:
-            for query in back:
-                query.is_taken = False
-            self._line.put_back([(query.ticket, query) for query in back], time.monotonic())
-            self._flush_soon()
-        return set(back)
+    def _continue_in_background(self, thread: _Thread, query: Query) -> None:
+        thread.query = query
+        self.reading.add(query)
+        if query.ticket.is_rerun:
+            self._limit.rerun_is_slow(thread.detached_at)
+        # Once its caller stops waiting for the query, commands need not wait for it either.
+        query.future.add_done_callback(partial(self._caller_left, query))
+
+    # ---- results -----------------------------------------------------------------------------------------------------
 
     def _ended(self, thread: _Thread, number: int) -> None:
         """Collects the result of a query that the event loop stopped waiting for."""
-        if not thread.is_left or thread.number != number:
+        if not thread.is_detached or thread.number != number:
             return
         thread.has_ended()  # consume the signal, so that the next batch is waited for
-        thread.is_left, query, thread.query = False, thread.query, None  # an idle thread must not keep a result
+        thread.is_detached, query, thread.query = False, thread.query, None  # an idle thread must not keep a result
         if self.is_stopped:
             thread.begin(None)
         else:
@@ -403,46 +364,36 @@ class QueryThreads:
         if query is not None:
             self._lost.discard(query)
             self.reading.discard(query)
-            self._settle(query)
-            self._line.charge(query.ticket, query.seconds)
-            self._adjust_limits(thread, query)
-        if self._line:
+            self._settle([query])
+            self._queue.charge(query.ticket, query.seconds)
+            self._adjust_limit(thread, query)
+        if self._queue:
             self._flush_soon()
         self._free()
 
-    def _adjust_limits(self, thread: _Thread, ended: Query) -> None:
-        now = time.monotonic()
+    def _adjust_limit(self, thread: _Thread, ended: Query) -> None:
         if ended.ticket.is_rerun:
-            self._reruns_resume_at = now + _RERUN_PAUSE_S
+            self._limit.slow_rerun_ended()
 
-        seconds = now - thread.left_at
+        seconds = time.monotonic() - thread.detached_at
         if min(seconds, ended.seconds) > _BLOCKING_WAIT_S:
-            process_cpu = time.process_time() - thread.process_cpu
-            self._useful_threads = _useful_threads(seconds, thread.cpu, process_cpu)
+            self._limit.slow_query_ended(seconds, thread.cpu, time.process_time() - thread.process_cpu)
 
-    def _settle(self, query: Query) -> None:
-        """Resolves the future of a finished query, and records how long it took."""
-        if query.has_turn:  # two iterations later, the future's callbacks have delivered the result
-            self._loop.call_soon(self._loop.call_soon, self._delivered, query)
-        if query.error is not None:
-            query.fail(query.error)
-        elif not query.future.done():
-            query.future.set_result(query.result)
+    def _settle(self, finished: list[Query]) -> None:
+        """Resolves the futures of finished queries, and records how long they took."""
+        for query in finished:
+            if query.has_turn:  # two iterations later, the future's callbacks have delivered the result
+                self._loop.call_soon(self._loop.call_soon, self._delivered, query)
+            if query.error is not None:
+                query.fail(query.error)
+            elif not query.future.done():
+                query.future.set_result(query.result)
 
-        if query.ticket.is_rerun and query.seconds < _BLOCKING_WAIT_S:
-            self._slow_reruns = 0
-
-        key = query.method, query.path, query.data
-        is_banned = self._quick.get(key, 0.0) > query.begun
-        if not is_banned:
-            if query.seconds < _FAST_QUERY_S and len(query.path) + len(query.data) <= _MAX_TIMED_QUERY_BYTES:
-                if len(self._quick) >= _MAX_TIMED_QUERIES:
-                    self._quick.clear()
-                self._quick[key] = query.begun
-            else:
-                self._quick.pop(key, None)
-        if query.seconds >= _SLOW_QUERY_S:
-            self._log.warning("the query %s took %.1f s; %s", query.name, query.seconds, SLOW_QUERY_ADVICE)
+            if query.seconds >= _SLOW_QUERY_S:
+                self._log.warning("the query %s took %.1f s; %s", query.name, query.seconds, SLOW_QUERY_ADVICE)
+            elif query.ticket.is_rerun and query.seconds < _BLOCKING_WAIT_S:
+                self._limit.fast_rerun_ended()
+        self._fast_queries.record(finished)
 
     def _delivered(self, query: Query) -> None:
         if len(self._threads) > 1:
@@ -502,10 +453,7 @@ class QueryThreads:
 
     def stop(self) -> None:
         """Stops the threads and stops waiting for queries. A busy thread exits when its query finishes."""
-        while self._line:
-            for _, query in self._line.take(len(self._line), 0.0):
-                query.fail(self._closed())
-        for query in self.reading:
+        for query in (*self._queue.clear(), *self.reading):
             query.fail(self._closed())
         if self._resume_timer is not None:
             self._resume_timer.cancel()

@@ -19,15 +19,13 @@ from typing import Any, Final
 
 from .._util.threads import resolve
 from .query_threads import QueryThreads
+from .query_ticket import Pauses
 
 TURN_SECONDS: Final = 0.005
 TURN_ENTRIES: Final = 1000
 #: How long queries yield to the applier at most, and how often they check whether it has finished.
 _MAX_APPLIER_TURN_S: Final = 0.25
 _APPLIER_POLL_INTERVAL_S: Final = 0.001
-#: A store method that takes this long is a pause. Afterwards, late queries still run for half as long.
-_MIN_PAUSE_S: Final = 0.25
-_MAX_PAUSE_GRACE_S: Final = 1.0
 
 
 class Scheduler:
@@ -49,7 +47,7 @@ class Scheduler:
         #: Whether the applier has work, and until when that goes before queries.
         self._is_applying = False
         self._applier_turn_ends = 0.0
-        self._pause_grace_ends = 0.0
+        self.pauses = Pauses(lambda: self.busy and not self._awaits_queries)
 
     def begin(self) -> None:
         """Starts a new time slice."""
@@ -63,23 +61,14 @@ class Scheduler:
         self._applier_turn_ends = 0.0
 
     def _note_pause(self) -> None:
-        now = time.monotonic()
-        seconds = now - self.began
-        if self._is_applying and seconds >= _MIN_PAUSE_S:
-            grace = min(seconds / 2, _MAX_PAUSE_GRACE_S)
-            self._pause_grace_ends = max(self._pause_grace_ends, now + grace)
+        if self._is_applying:
+            self.pauses.method_ran(self.began, time.monotonic())
 
     def queries_ran(self, since: float) -> None:
         """Gives the applier as much time as queries have just taken, if that was well over a time slice."""
         now = time.monotonic()
         if self._is_applying and now - since > 2 * TURN_SECONDS:
             self._applier_turn_ends = now + min(now - since, _MAX_APPLIER_TURN_S)
-
-    @property
-    def delays_queries(self) -> bool:
-        """Whether a running or recent store method, rather than overload, explains why queries are late."""
-        is_paused = self.busy and not self._awaits_queries
-        return is_paused or time.monotonic() < self._pause_grace_ends
 
     async def between(self) -> None:
         """Runs between store methods. Wakes waiting readers, and periodically yields to the event loop."""

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Coroutine
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
@@ -154,7 +154,7 @@ class Caller(ABC):
 
     # ---- typed calls -------------------------------------------------------------------------------------------------
 
-    async def call(
+    def call(
         self,
         method: Method[Any, Any, T],
         arguments: tuple[Any, ...],
@@ -163,8 +163,23 @@ class Caller(ABC):
         path: Path | None = None,
         in_session: bool = True,
         headroom: int = 0,
+    ) -> Coroutine[Any, Any, T]:
+        """Calls a command or query of the cluster's `Replicated` class, or of the part that `path` selects."""
+        if isinstance(method, Query):
+            return self._query(method, arguments, named, timeout, path)
+        return self._command(method, arguments, named, timeout, path, in_session, headroom)
+
+    async def _command(
+        self,
+        method: Method[Any, Any, T],
+        arguments: tuple[Any, ...],
+        named: dict[str, Any],
+        timeout: Timeout,
+        path: Path | None,
+        in_session: bool,
+        headroom: int,
     ) -> T:
-        """Calls a command or query of the cluster's `Replicated` class, or of the part that `path` selects.
+        """Calls a command.
 
         A command takes the route of its previous call. It is retried only after a refusal that proves that it did
         not run. If a quota rejects it, it is retried with permission to use `headroom` percent of the headroom.
@@ -175,12 +190,6 @@ class Caller(ABC):
         except TypeError:
             route = None  # unhashable, such as the result of calling the method by mistake
         if route is None:
-            if isinstance(method, Query):
-                try:
-                    result: T = await self._query(method, arguments, named, timeout, path)
-                finally:
-                    LATEST.ended()  # a node runs it without a request
-                return result
             route, timeout = await self._first_route(method, path, timeout)
 
         begun = time.monotonic()

@@ -62,7 +62,8 @@ class _QueryRoute:
     interface: Interface
     work: Work
     name: str
-    path: bytes
+    #: The name and the path to the query's part, in encoded form.
+    prefix: bytes
     write: Callable[[tuple[Any, ...], dict[str, Any]], bytes]
     result: Callable[[bytes], Any]
 
@@ -275,7 +276,10 @@ class NodeCaller(Caller):
             except InvalidArgument as error:
                 raise with_active_version(error, route.interface, max(machine.interfaces)) from None
 
-            answer = await self._run_query(route, data, timeout)
+            try:
+                answer = await self._run_query(route, data, timeout)
+            finally:
+                LATEST.ended()
             if answer is None:
                 continue  # another version has become active meanwhile
             try:
@@ -289,7 +293,7 @@ class NodeCaller(Caller):
         if queries is None or queries.node is not self.running or asyncio._get_running_loop() is not queries.node.home:
             return self._run_query_at_home(route, data, timeout)
         timeout_ms = DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout)
-        return queries.put(route.work, route.name, route.path, data, timeout_ms)
+        return queries.put(route.work, route.name, route.prefix, data, timeout_ms)
 
     async def _run_query_at_home(self, route: _QueryRoute, data: bytes, timeout: Timeout) -> bytes | None:
         """Waits for the node to open, and moves to its event loop."""
@@ -348,8 +352,10 @@ def _query_route(machine: Machine, query: Query[Any, Any, Any], path: Path | Non
     result = result_reader(query, signature, interface.version)
 
     work = partial(answer_local_query, machine, interface, method)
-    route = _QueryRoute(interface, work, signature.where, suffix_of(path), signature.write, result)
-    routes.keep(query if path is None else (query, path.data), route, len(route.path))
+    encoded_path = suffix_of(path)
+    prefix = msgspec.msgpack.encode((signature.where, encoded_path))
+    route = _QueryRoute(interface, work, signature.where, prefix, signature.write, result)
+    routes.keep(query if path is None else (query, path.data), route, len(encoded_path))
     return route
 
 

@@ -9,18 +9,19 @@ Invariant: a query joins a batch only while its barrier could still confirm a ne
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from contextlib import suppress
-from contextvars import Context
+from contextvars import Context, copy_context
 from functools import partial
 
 from .._apply.query import Query, Work
-from .._apply.query_queue import NO_DEADLINE, Ticket
 from .._apply.query_threads import SLOW_QUERY_ADVICE
+from .._apply.query_ticket import Ticket, wait_before_deadline
 from .._bridge.reads import Barrier
 from .._errors import OverloadTimeout, RaftError, RaftTimeout, plain_copy
 from .._ffi.timeouts import span
-from .read import busy_store_error, damaged_store_error
+from .read import busy_store_error
 from .running import RunningNode
 
 
@@ -31,11 +32,14 @@ class QueryBatches:
         self.node = node
         self._readers = node.readers or node.open_readers()
         assert node.applier is not None
-        self._applier = node.applier
+        self._scheduler = node.applier.scheduler
+        assert self._scheduler.threads is not None
+        self._threads = self._scheduler.threads
+        self.pauses = self._scheduler.pauses
         #: The queries that wait for each barrier.
         self._waiting: dict[Barrier, list[Query]] = {}
 
-    def put(self, work: Work, method: str, path: bytes, data: bytes, timeout_ms: int) -> asyncio.Future[bytes | None]:
+    def put(self, work: Work, method: str, prefix: bytes, data: bytes, timeout_ms: int) -> asyncio.Future[bytes | None]:
         """Returns a future for the result of `work`, which runs once all previously acknowledged writes are applied."""
         loop = self.node.home
         barrier = self._readers.next_barrier(timeout_ms)
@@ -49,8 +53,7 @@ class QueryBatches:
             queries = self._waiting[barrier] = []
 
         future: asyncio.Future[bytes | None] = loop.create_future()
-        context = self._applier.decimal_context.query_context()
-        queries.append(Query(work, method, path, data, future, context))
+        queries.append(Query(work, method, prefix, data, self._threads.environment, future, copy_context()))
         return future
 
     def _barrier_ended(self, barrier: Barrier, limit: float | None, passed: asyncio.Future[None]) -> None:
@@ -60,41 +63,22 @@ class QueryBatches:
                 query.fail(plain_copy(error) if isinstance(error, RaftError) else error)
             return
 
-        ticket = NO_DEADLINE
-        if limit is not None:
-            ticket = Ticket.before_deadline(time.monotonic(), barrier.submitted_at + limit)
+        now = time.monotonic()
+        wait = math.inf if limit is None else wait_before_deadline(barrier.submitted_at + limit - now)
+        ticket = Ticket.issue(self, now, wait)
         for query in queries:
             query.ticket = ticket
 
         try:
-            self._run(queries)
+            self._threads.run(queries)
         finally:  # also after Ctrl-C
             unfinished = [query for query in queries if not query.future.done()]
             if unfinished and limit is not None:
-                self._set_deadline(unfinished, ticket.start_by, barrier.submitted_at, limit)
+                self._set_deadline(unfinished, barrier.submitted_at, limit)
 
-    def _run(self, queries: list[Query], _: object = None) -> None:
-        scheduler = self._applier.scheduler
-        if scheduler.busy:
-            scheduler.postpone(partial(self._run, queries))
-        elif (fault := self._applier.fault) is not None:
-            for query in queries:
-                query.fail(damaged_store_error(self.node, fault))
-        else:
-            assert scheduler.threads is not None
-            scheduler.threads.run(queries)
-
-    def _set_deadline(self, queries: list[Query], start_by: float, begun: float, limit: float) -> None:
+    def _set_deadline(self, queries: list[Query], begun: float, limit: float) -> None:
         """Starts one timer for all the queries. It keeps none of their results in memory."""
         unfinished = {query.future: query for query in queries}
-        timer: asyncio.TimerHandle
-
-        def skip_waiting() -> None:
-            nonlocal timer
-            timer = self.node.home.call_later(begun + limit - time.monotonic(), expire)
-            if not self._applier.scheduler.delays_queries:
-                for query in filter(Query.is_waiting, unfinished.values()):
-                    self._skip(query)
 
         def expire() -> None:
             for query in unfinished.values():
@@ -105,11 +89,12 @@ class QueryBatches:
             if not unfinished:
                 timer.cancel()
 
-        timer = self.node.home.call_later(start_by - time.monotonic(), skip_waiting)
+        timer = self.node.home.call_later(begun + limit - time.monotonic(), expire)
         for future in unfinished:
             future.add_done_callback(finished)
 
-    def _skip(self, query: Query) -> None:
+    def skip(self, ticket: Ticket, query: Query) -> None:
+        """Fails a query that has waited for too long, and counts it in the node's status."""
         text = (
             f"the cluster is overloaded: {query.name} was not run, because it waited behind other queries on "
             f"{self.node.name} until shortly before its deadline; send fewer or cheaper queries, or retry with backoff"
@@ -119,7 +104,7 @@ class QueryBatches:
             self.node.native.skip_query()
 
     def _timeout_error(self, query: Query, limit: float) -> RaftTimeout:
-        if self._applier.scheduler.busy and not query.begun:
+        if self._scheduler.busy and not query.begun:
             return busy_store_error(self.node, limit)
         text = f"{query.name} did not finish within {limit:g} s on {self.node.name}; {SLOW_QUERY_ADVICE}"
         return RaftTimeout(text, committed=False)

@@ -37,6 +37,12 @@ def damaged_store_error(node: RunningNode, fault: BaseException) -> MachineFaile
     return error
 
 
+def store_damage(node: RunningNode) -> MachineFailed | None:
+    """Returns the error for a reader if the store has failed."""
+    fault = None if node.applier is None else node.applier.fault
+    return None if fault is None else damaged_store_error(node, fault)
+
+
 def busy_store_error(node: RunningNode, limit: float | None) -> RaftTimeout:
     return RaftTimeout(
         f"{node.name}: all acknowledged commands are applied, but the read is waiting for a later apply that did not "

@@ -12,11 +12,12 @@ from typing import Final
 from .._apply.applier import Applier
 from .._apply.byte_store import ByteStore
 from .._apply.faults import LocalFault
+from .._apply.loop_queries import LoopQueries
 from .._apply.queries import Queries
-from .._apply.query_queue import Ticket
 from .._apply.query_threads import QueryThreads
 from .._apply.reused_stores import reset_if_reused
 from .._apply.store_code import store_code_id
+from .._apply.thread_queries import ThreadQueries
 from .._capacity.host import resident_memory
 from .._capacity.plan import NodePlan, ShareOwner
 from .._errors import RaftError, WrongDirectory
@@ -42,6 +43,7 @@ from .._telemetry.tracing import ApplySpans
 from .._util.threads import in_thread
 from .changed_code import CodeWatch, open_code_watch
 from .leader_contact import LeaderContact
+from .read import store_damage
 from .readiness import watch_readiness
 from .rebuild import Rebuild
 from .replay_check import ReplayCheck
@@ -176,11 +178,15 @@ class StoreHost:
         if self.store.queries_on_thread:
             scheduler = applier.scheduler
             patience = hung_program_of(self._config)
-            scheduler.read_on(QueryThreads(patience, scheduler.postpone_queries, node.explain, node.log))
+            damage = partial(store_damage, node)
+            scheduler.read_on(
+                QueryThreads(patience, scheduler, applier.decimal_context, damage, node.explain, node.log)
+            )
         if self.machine is not None:
             self.machine.repair_index = native.repair_index
             self.machine.activation.activated_hash = partial(_activated_hash, native)
-        self._queries = Queries(native, self.store.query, applier, node.log)
+        queries_class = ThreadQueries if self.store.queries_on_thread else LoopQueries
+        self._queries = queries_class(native, self.store.query, applier, node.log)
         return applier
 
     def _on_progress(self) -> None:
@@ -236,8 +242,8 @@ class StoreHost:
             if is_watch and self.store.watched is not None:
                 self.store.watched.add(record.token, record.data)
             wait = math.inf if record.index == _NO_WAIT_LIMIT else record.index / 1e6
-            ticket = Ticket.within(time.monotonic(), wait, record.term, is_rerun=is_watch)
-            self._queries.put(record.token, record.data, ticket, more_follow=bool(self._node.bridge.records))
+            more_follow = bool(self._node.bridge.records)
+            self._queries.put(record.token, record.data, record.term, wait, is_rerun=is_watch, more_follow=more_follow)
         elif record.kind == EVENT_QUERY_CANCELLED:
             self._queries.cancel(record.token)
         elif record.kind == EVENT_SNAPSHOT:

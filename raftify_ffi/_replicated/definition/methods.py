@@ -134,7 +134,7 @@ class Query(Method[S_contra, P, R_co]):
     @overload
     def __get__(self, instance: S_contra, owner: type[Any] | None = None) -> Callable[P, R_co]: ...
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
-        return super().__get__(instance, owner)
+        return self if instance is None else self.function.__get__(instance)
 
 
 @overload

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from ..._apply.query_queue import Ticket
+from ..._apply.query_ticket import Ticket
 from ..._errors import Refused
 from ..._util.cancel_scope import CancelScope
 from ..errors import NODE_BUSY

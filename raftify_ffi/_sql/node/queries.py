@@ -27,7 +27,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
-from ..._apply.query_queue import current_ticket
+from ..._apply.query_ticket import current_ticket
 from ..._errors import Refused
 from ..._util.threads import tell
 from ..._util.tracebacks import drop_tracebacks

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 
-from ..._apply.query_queue import QueryQueue, QuerySkipped, Ticket
-from ..._util.threads import resolve
+from ..._apply.query_queue import QueryQueue
+from ..._apply.query_ticket import Ticket
 
 
 class ThreadTurns:
@@ -15,41 +14,33 @@ class ThreadTurns:
 
     def __init__(self, threads: int) -> None:
         self._free = threads
-        #: Each future receives whether its query got a thread.
-        self._line: QueryQueue[asyncio.Future[bool]] = QueryQueue(lambda turn: not turn.done())
+        self._queue: QueryQueue[asyncio.Future[None]] = QueryQueue(lambda turn: not turn.done())
 
     def locked(self) -> bool:
         return not self._free
 
     async def acquire(self, ticket: Ticket) -> None:
-        """Waits for a thread. Raises `QuerySkipped` if that takes longer than the ticket allows."""
+        """Waits for a thread. If that takes longer than the ticket allows, its issuer cancels the query's task."""
         if self._free:
             self._free -= 1
             return
 
-        loop = asyncio.get_running_loop()
-        turn: asyncio.Future[bool] = loop.create_future()
-        self._line.drop_ended()
-        self._line.put(ticket, turn)
-        wait = ticket.start_by - time.monotonic()
-        timer = loop.call_later(wait, resolve, turn, False) if wait < math.inf else None
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._queue.drop_ended()
+        self._queue.put(ticket, [turn])
         try:
-            if not await turn:
-                raise QuerySkipped
+            await turn
         except asyncio.CancelledError:
-            if not turn.cancelled() and turn.result():
+            if not turn.cancelled():
                 self.release(ticket, 0.0)
             raise
-        finally:
-            if timer is not None:
-                timer.cancel()
 
     def release(self, ticket: Ticket, seconds: float) -> None:
         """Passes on a thread that a query has used for `seconds`."""
-        self._line.charge(ticket, seconds)
-        while self._line:
-            [(_, turn)] = self._line.take(1, time.monotonic())
+        self._queue.charge(ticket, seconds)
+        while self._queue:
+            [(_, [turn])] = self._queue.take(1, time.monotonic())
             if not turn.done():
-                turn.set_result(True)
+                turn.set_result(None)
                 return
         self._free += 1

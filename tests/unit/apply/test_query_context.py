@@ -7,7 +7,7 @@ from contextvars import ContextVar, copy_context
 import pytest
 
 from raftify_ffi import Raft, RaftServiceClient, Replicated, query
-from raftify_ffi._apply import query_threads
+from raftify_ffi._apply import fast_queries, query_threads
 from support.harness import one_node, quick_config
 
 TENANT = ContextVar("tenant", default="public")
@@ -28,7 +28,7 @@ class Shop(Replicated):
 
 @pytest.fixture(autouse=True, params=["on a thread", "on the loop", "without threads"])
 def route_of_repeated_queries(request, monkeypatch):
-    monkeypatch.setattr(query_threads, "_FAST_QUERY_S", math.inf if request.param == "on the loop" else 0)
+    monkeypatch.setattr(fast_queries, "_FAST_QUERY_S", math.inf if request.param == "on the loop" else 0)
     if request.param == "without threads":
         monkeypatch.setattr(query_threads, "_MAX_THREADS", 0)
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-import random
 import threading
 import time
 from contextlib import asynccontextmanager
@@ -10,10 +9,23 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftify_ffi import OverloadTimeout, RaftServiceClient, RaftTimeout, Replicated, command, kit, query
-from raftify_ffi._apply import query_threads
-from raftify_ffi._apply.query_queue import NO_DEADLINE, QueryQueue, Ticket
+from raftify_ffi import (
+    MachineFailed,
+    OverloadTimeout,
+    RaftServiceClient,
+    RaftTimeout,
+    Replicated,
+    command,
+    kit,
+    query,
+)
+from raftify_ffi._apply import fast_queries, query_threads, thread_limit
+from raftify_ffi._apply.query_ticket import NO_DEADLINE
 from raftify_ffi._apply.scheduler import Scheduler
+from raftify_ffi._apply.thread_limit import ThreadLimit
+from raftify_ffi._bridge.reads import Readers
+from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._sql.node import queries as sql_queries
 from raftify_ffi._sql.node.thread_turns import ThreadTurns
 from support.harness import one_node
 from support.plugins.deadlines import growing_timeouts, times_out
@@ -22,6 +34,7 @@ from support.state_machines.stores import KeyValue
 
 STARTED: list[str] = []
 OPENED = threading.Event()
+LATE_S = 0.2
 
 
 class Reports(Replicated):
@@ -40,11 +53,36 @@ class Reports(Replicated):
         assert OPENED.wait(TIMEOUT)
         return self.version
 
+    @query
+    def thread(self) -> int:
+        return threading.get_ident()
+
+
+class Recording(KeyValue):
+    """Answers on the event loop. `b"pause"` is a command that waits for `resumed`."""
+
+    def __init__(self):
+        super().__init__()
+        self.events = []
+        self.paused = asyncio.Event()
+        self.resumed = asyncio.Event()
+
+    async def apply(self, command):
+        self.events.append(command)
+        if command == b"pause":
+            self.paused.set()
+            await self.resumed.wait()
+
+    def query(self, data):
+        self.events.append(data)
+        if data.startswith(b"slow"):
+            time.sleep(0.015)  # stands for work
+
 
 @pytest.fixture(autouse=True)
 def one_thread(monkeypatch):
     monkeypatch.setattr(query_threads, "_MAX_THREADS", 1)
-    monkeypatch.setattr(query_threads, "_FAST_QUERY_S", 0.0)
+    monkeypatch.setattr(fast_queries, "_FAST_QUERY_S", 0.0)
     OPENED.set()
     yield
     OPENED.set()
@@ -60,6 +98,11 @@ async def node_and_client(tmp_path):
         yield raft, client
 
 
+def stale_client(raft):
+    """Its queries reach the store in the middle of a command, because they do not wait for it in the engine."""
+    return RaftServiceClient.connect(f"raftify://{raft.addr}?level=stale")
+
+
 def hold_queries():
     STARTED.clear()
     OPENED.clear()
@@ -67,6 +110,44 @@ def hold_queries():
 
 def queries_in(raft):
     return len(raft._lifecycle.host._queries._running)
+
+
+@asynccontextmanager
+async def paused(raft, monkeypatch):
+    """Keeps the node in the middle of a store method."""
+    begun, resumed = asyncio.Event(), asyncio.Event()
+    snapshot = Machine.snapshot
+
+    async def held_snapshot(machine):
+        begun.set()
+        await resumed.wait()
+        return await snapshot(machine)
+
+    await raft.call(Reports.change)  # a node takes no second snapshot of one state
+    monkeypatch.setattr(Machine, "snapshot", held_snapshot)
+    taking = asyncio.create_task(raft.snapshot())
+    await begun.wait()
+    try:
+        yield
+    finally:
+        resumed.set()
+    await taking
+
+
+async def teach_thread_limit(raft, monkeypatch, *, cores):
+    """Runs a slow query, during which the CPU clocks say that it uses this many cores."""
+
+    def cpu_time():
+        return cores * time.monotonic()
+
+    clocks = SimpleNamespace(monotonic=time.monotonic, thread_time=cpu_time, process_time=cpu_time)
+    monkeypatch.setattr(query_threads, "time", clocks)
+    hold_queries()
+    slow = asyncio.create_task(raft.call(Reports.report, "slow"))
+    await until(lambda: STARTED)
+    await asyncio.sleep(0.02)  # stands for work
+    OPENED.set()
+    await slow
 
 
 async def overloaded(call):
@@ -154,21 +235,238 @@ async def test_a_call_runs_before_the_reruns_of_watches(tmp_path):
         assert STARTED[1] == "call"
 
 
-@pytest.mark.parametrize(("useful_threads", "count"), [(2, 3), (8, 8)], ids=["computing", "sleeping"])
-async def test_a_few_slow_watches_do_not_wait_for_each_other(tmp_path, monkeypatch, useful_threads, count):
-    monkeypatch.setattr(query_threads, "_MAX_THREADS", 8)
-    monkeypatch.setattr(query_threads, "_MAX_HOLD_UP_S", 2 * TIMEOUT)
+@pytest.mark.parametrize("route", ["node", "client"])
+async def test_a_query_that_waits_for_a_store_method_is_not_called_overload(tmp_path, monkeypatch, route):
+    async with node_and_client(tmp_path) as (raft, client), paused(raft, monkeypatch):
+        with pytest.raises(RaftTimeout) as raised:
+            await (raft if route == "node" else client).within(2 * LATE_S).call(Reports.report, "late")
+        assert not isinstance(raised.value, OverloadTimeout)
+
+
+async def test_a_query_that_waits_for_a_slow_command_of_a_byte_store_is_not_called_overload(tmp_path):
+    store = Recording()
+    async with one_node(tmp_path, store) as raft:
+        pause = asyncio.create_task(raft.propose(b"pause"))
+        await store.paused.wait()
+        try:
+            async with stale_client(raft) as client:
+                with pytest.raises(RaftTimeout) as raised:
+                    await client.query(b"late", timeout=2 * LATE_S)
+        finally:
+            store.resumed.set()
+        await pause
+        assert not isinstance(raised.value, OverloadTimeout)
+
+
+async def test_an_sql_query_that_gets_no_thread_after_a_pause_is_not_called_overload(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftify_ffi._apply.query_ticket._MAX_PAUSE_GRACE_S", TIMEOUT)
+    async with one_node(tmp_path, kit.SqliteStore(tmp_path / "data.db")) as raft:
+        database = kit.Database(raft)
+        await database.execute("CREATE TABLE t (v)")
+        raft.store._node.opened.queries._threads = ThreadTurns(0)
+        raft._running.applier.scheduler.pauses.method_ran(time.monotonic() - 2 * TIMEOUT, time.monotonic())
+
+        with pytest.raises(RaftTimeout) as raised:
+            await database.query("SELECT 1", timeout=2 * LATE_S)
+        assert not isinstance(raised.value, OverloadTimeout)
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+async def test_a_query_behind_a_command_that_waits_for_a_slow_query_gets_overloaded(tmp_path, monkeypatch, is_repeated):
+    for name in ("_FAST_QUERY_S", "_REPEAT_WINDOW_S"):
+        monkeypatch.setattr(fast_queries, name, TIMEOUT)
+    async with one_node(tmp_path, Reports(), verify_interval=0, hung_program=TIMEOUT) as raft:
+        await raft.call(Reports.thread if is_repeated else Reports.change)
+        hold_queries()
+        slow = asyncio.create_task(raft.within(None).call(Reports.report, "slow"))
+        await until(lambda: STARTED)
+        change = asyncio.create_task(raft.within(None).call(Reports.change))
+        await until(lambda: raft._running.applier.scheduler.busy)
+
+        # This stands for a read that was confirmed just before the command.
+        monkeypatch.setattr(Readers, "_submit", confirm_immediately)
+        await overloaded(lambda timeout: raft.within(timeout).call(Reports.thread))
+        OPENED.set()
+        await asyncio.gather(slow, change)
+
+
+def confirm_immediately(readers, barrier, timeout_ms):
+    barrier.submitted_at = time.monotonic()
+    asyncio.get_running_loop().call_soon(barrier.set_result, b"")
+
+
+async def test_a_repeated_query_passes_a_backlog_after_a_store_method(tmp_path, monkeypatch):
+    for name in ("_FAST_QUERY_S", "_REPEAT_WINDOW_S"):
+        monkeypatch.setattr(fast_queries, name, TIMEOUT)
     async with node_and_client(tmp_path) as (raft, client):
-        watches = [client.watch(Reports.report, str(number)) for number in range(count)]
+        await client.call(Reports.thread)
+        hold_queries()
+        async with paused(raft, monkeypatch):
+            backlog = asyncio.gather(*(client.call(Reports.report, name) for name in "ab"))
+            await until(lambda: queries_in(raft) == 2)
+            repeated = asyncio.create_task(client.call(Reports.thread))
+            await until(lambda: queries_in(raft) == 3)
+
+        assert await repeated == threading.get_ident()
+        OPENED.set()
+        await backlog
+
+
+async def test_a_queued_query_never_reads_a_store_that_has_failed(tmp_path):
+    async with node_and_client(tmp_path) as (raft, _):
+        hold_queries()
+        running, queued = (asyncio.create_task(raft.call(Reports.report, name)) for name in "ab")
+        await until(lambda: STARTED)
+
+        applier = raft._running.applier
+        applier.fault = MemoryError()
+        OPENED.set()
+        with pytest.raises(MachineFailed, match="failed partway"):
+            await queued
+        applier.fault = None
+        assert (await running, STARTED) == (0, ["a"])
+
+
+async def test_a_shared_query_stays_for_its_patient_caller(tmp_path, monkeypatch):
+    async with node_and_client(tmp_path) as (raft, hurried), RaftServiceClient.connect(raft.addr) as patient:
+        await patient.call(Reports.report, "first")
+        for timeout in growing_timeouts(0.6):
+            hold_queries()
+            # After the pause, all three go to the thread together, and the shared query is taken back from it.
+            async with paused(raft, monkeypatch):
+                slow = asyncio.create_task(hurried.within(None).call(Reports.report, "slow"))
+                await until(lambda: queries_in(raft) == 1)
+                late = asyncio.create_task(hurried.within(timeout).call(Reports.report, "shared"))
+                await until(lambda late=late: queries_in(raft) == 2 or late.done())
+                shared = asyncio.create_task(patient.within(None).call(Reports.report, "shared"))
+                await until(lambda late=late: queries_in(raft) == 3 or late.done())
+
+            (outcome,) = await asyncio.gather(late, return_exceptions=True)
+            OPENED.set()
+            assert await asyncio.wait_for(asyncio.gather(slow, shared), TIMEOUT) == [raft.store.version] * 2
+            if isinstance(outcome, OverloadTimeout):
+                break
+
+
+async def test_a_light_caller_passes_a_backlog_on_the_event_loop(tmp_path):
+    store = Recording()
+    async with one_node(tmp_path, store) as raft, stale_client(raft) as heavy, stale_client(raft) as light:
+        await asyncio.gather(heavy.query(b"first"), light.query(b"first"))
+        pause = asyncio.create_task(raft.propose(b"pause"))
+        await store.paused.wait()
+        waiting = raft._lifecycle.host._queries._waiting
+        backlog = asyncio.gather(*(heavy.query(b"slow", timeout=None) for _ in range(5)))
+        await until(lambda: len(waiting) == 5)
+        call = asyncio.create_task(light.query(b"light", timeout=None))
+        await until(lambda: len(waiting) == 6)
+
+        store.events.clear()
+        store.resumed.set()
+        await asyncio.gather(pause, backlog, call)
+        assert b"light" in store.events[:2]
+
+
+async def test_a_light_caller_passes_a_backlog_of_sql(tmp_path, monkeypatch):
+    started = []
+    answer = sql_queries.Queries._answer_alone
+
+    def recording(queries, query, must_stop):
+        started.append(query.sql)
+        return answer(queries, query, must_stop)
+
+    async with (
+        one_node(tmp_path, kit.SqliteStore(tmp_path / "data.db")) as raft,
+        RaftServiceClient.connect(raft.addr) as client,
+    ):
+        heavy, light = kit.Database(raft), kit.Database(client)
+        await light.execute("CREATE TABLE t (v)")
+        monkeypatch.setattr(sql_queries.Queries, "_answer_alone", recording)
+        threads = raft.store._node.opened.queries._threads = ThreadTurns(0)
+        backlog = asyncio.gather(*(heavy.query(f"SELECT {number}", timeout=None) for number in range(5)))
+        await until(lambda: len(threads._queue) == 5)
+        call = asyncio.create_task(light.query("SELECT 'light'", timeout=None))
+        await until(lambda: len(threads._queue) == 6)
+
+        threads.release(NO_DEADLINE, 0.0)
+        await asyncio.gather(backlog, call)
+        assert started[1] == "SELECT 'light'"
+
+
+async def test_a_light_caller_passes_a_backlog_of_short_queries(tmp_path, monkeypatch):
+    monkeypatch.setattr(query_threads, "_BLOCKING_WAIT_S", TIMEOUT)
+    monkeypatch.setattr(query_threads, "_MAX_BATCH_QUERIES", 1)
+    async with node_and_client(tmp_path) as (raft, heavy), RaftServiceClient.connect(raft.addr) as light:
+        await light.call(Reports.report, "first")
+        STARTED.clear()
+        async with paused(raft, monkeypatch):
+            backlog = asyncio.gather(*(heavy.call(Reports.report, str(number)) for number in range(5)))
+            await until(lambda: queries_in(raft) == 5)
+            call = asyncio.create_task(light.call(Reports.report, "light"))
+            await until(lambda: queries_in(raft) == 6)
+
+        await asyncio.gather(backlog, call)
+        assert "light" in STARTED[:2]
+
+
+@pytest.mark.parametrize(
+    ("cores", "delay", "threads"),
+    [
+        pytest.param(1, math.inf, 2, id="computing"),
+        pytest.param(0, math.inf, 8, id="sleeping"),
+        pytest.param(1, 0.01, 8, id="mistaken for computing"),
+    ],
+)
+async def test_a_backlog_starts_only_the_threads_that_help(tmp_path, monkeypatch, cores, delay, threads):
+    monkeypatch.setattr(query_threads, "_MAX_THREADS", 8)
+    monkeypatch.setattr(thread_limit, "_MAX_DELAY_S", min(delay, 2 * TIMEOUT))
+    async with node_and_client(tmp_path) as (raft, _):
+        await teach_thread_limit(raft, monkeypatch, cores=cores)
+        hold_queries()
+        backlog = asyncio.gather(*(raft.within(None).call(Reports.report, str(number)) for number in range(20)))
+        await until(lambda: len(STARTED) >= threads)
+
+        await overloaded(lambda timeout: raft.within(timeout).call(Reports.report, "late"))
+        assert len(STARTED) == threads
+        OPENED.set()
+        assert await backlog == [0] * 20
+
+
+@pytest.mark.parametrize(("cores", "threads"), [(1, 3), (0, 6)], ids=["computing", "sleeping"])
+async def test_only_a_series_of_computing_reruns_waits_for_each_other(tmp_path, monkeypatch, cores, threads):
+    monkeypatch.setattr(query_threads, "_MAX_THREADS", 8)
+    monkeypatch.setattr(thread_limit, "_MAX_DELAY_S", 2 * TIMEOUT)
+    async with node_and_client(tmp_path) as (raft, client):
+        watches = [client.watch(Reports.report, str(number)) for number in range(6)]
         await asyncio.gather(*map(anext, watches))
         await raft.call(Reports.change)
-        raft._lifecycle.host._queries._applier.scheduler.threads._useful_threads = useful_threads
+        await teach_thread_limit(raft, monkeypatch, cores=cores)
+        raft._running.applier.scheduler.threads._limit.fast_rerun_ended()  # a busy machine makes every rerun slow
+
         hold_queries()
         results = asyncio.gather(*map(anext, watches))
-        await until(lambda: len(STARTED) == count)
+        await until(lambda: len(STARTED) >= threads and queries_in(raft) == 6)
+        for _ in range(3):  # calls still start, and further reruns would have started meanwhile
+            await raft.call(Reports.thread)
+        assert len(STARTED) == threads
 
         OPENED.set()
-        assert await results == [1] * count
+        assert await results == [1] * 6
+
+
+async def test_a_fast_rerun_ends_a_series_of_slow_ones(tmp_path, monkeypatch):
+    monkeypatch.setattr(query_threads, "_BLOCKING_WAIT_S", TIMEOUT)
+    async with node_and_client(tmp_path) as (raft, client):
+        limit = raft._running.applier.scheduler.threads._limit = ThreadLimit(8)
+        limit.slow_query_ended(1.0, 1.0, 1.0)
+        for _ in range(2):
+            limit.rerun_is_slow(0.0)
+
+        watch = client.watch(Reports.report, "watched")
+        await anext(watch)
+        await raft.call(Reports.change)
+        await anext(watch)
+        limit.rerun_is_slow(0.0)
+        assert limit.reruns_resume_at == 0
 
 
 @pytest.mark.parametrize("has_more_work", [False, True])
@@ -183,10 +481,8 @@ async def test_queries_get_time_to_run_after_a_long_store_method(monkeypatch, ha
     if has_more_work:
         await scheduler.between()
     scheduler.rest()
-    assert scheduler.delays_queries == is_pause
-
-    now += 1
-    assert not scheduler.delays_queries
+    assert scheduler.pauses.explain_delay(now) == is_pause
+    assert not scheduler.pauses.explain_delay(now + 1)
 
 
 async def test_queries_yield_to_commands_that_they_have_delayed_until_those_are_applied(monkeypatch):
@@ -201,6 +497,69 @@ async def test_queries_yield_to_commands_that_they_have_delayed_until_those_are_
     assert not scheduler.postpone_queries(retried.set_result)
 
 
+async def test_commands_run_together_after_a_slow_query_on_the_event_loop(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftify_ffi._apply.scheduler.TURN_SECONDS", 0.0)  # every query and command fills a time slice
+    store = Recording()
+    async with one_node(tmp_path, store) as raft, stale_client(raft) as client:
+        await client.query(b"first")
+        turns = record_turns(monkeypatch)
+        commands = asyncio.ensure_future(raft.propose_many([b"pause", b"next"]))
+        await store.paused.wait()
+        call = asyncio.create_task(client.query(b"slow"))
+        await until(lambda: raft._lifecycle.host._queries._waiting)
+
+        store.resumed.set()
+        await asyncio.gather(commands, call)
+        assert True in turns
+
+
+async def test_commands_run_together_after_they_have_waited_for_a_thread(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftify_ffi._apply.scheduler.TURN_SECONDS", 0.0)
+    async with one_node(tmp_path, Reports(), verify_interval=0, hung_program=TIMEOUT) as raft:
+        hold_queries()
+        slow = asyncio.create_task(raft.call(Reports.report, "slow"))
+        await until(lambda: STARTED)
+        change = asyncio.create_task(raft.call(Reports.change))
+        await until(lambda: raft._running.applier.scheduler.busy)
+
+        turns = record_turns(monkeypatch)
+        OPENED.set()
+        await asyncio.gather(slow, change)
+        assert True in turns
+
+
+def record_turns(monkeypatch):
+    """Returns a list that tells, for each report of slow queries, whether the applier then got a turn."""
+    turns = []
+    queries_ran = Scheduler.queries_ran
+
+    def recording(scheduler, since):
+        queries_ran(scheduler, since)
+        turns.append(scheduler._applier_turn_ends > since)
+
+    monkeypatch.setattr(Scheduler, "queries_ran", recording)
+    return turns
+
+
+@pytest.mark.parametrize("store", [Reports, Recording])
+async def test_no_slow_query_starts_in_the_turn_of_commands(tmp_path, store):
+    async with one_node(tmp_path, store(), verify_interval=0) as raft:
+
+        def ask(timeout):
+            if store is Reports:
+                return raft.within(timeout).call(Reports.thread)
+            return raft.query(b"slow", timeout=timeout)
+
+        await ask(None)
+        scheduler = raft._running.applier.scheduler
+        scheduler.rest = lambda: None
+        scheduler._applier_turn_ends = math.inf
+        await overloaded(ask)
+
+        scheduler._applier_turn_ends = 0.0
+        await ask(None)
+
+
 @pytest.mark.parametrize(
     ("thread_cpu", "process_cpu", "threads"),
     [
@@ -213,32 +572,7 @@ async def test_queries_yield_to_commands_that_they_have_delayed_until_those_are_
         pytest.param(0.05, 0.7, 8, id="mostly sleeps beside a busy loop"),
     ],
 )
-def test_a_backlog_uses_only_the_threads_that_help(monkeypatch, thread_cpu, process_cpu, threads):
-    monkeypatch.setattr(query_threads, "_MAX_THREADS", 8)
-    assert query_threads._useful_threads(1.0, thread_cpu, process_cpu) == threads
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_busy_callers_get_equal_time_and_reruns_a_fifth(seed):
-    rng, line = random.Random(seed), QueryQueue(lambda _: True)
-    callers = [Ticket(caller) for caller in range(rng.randint(1, 5))]
-    costs = {ticket: rng.uniform(0.002, 0.04) for ticket in [*callers, Ticket(is_rerun=True)]}
-    used = dict.fromkeys(costs, 0.0)
-    for ticket in 3 * list(costs):
-        line.put(ticket, None)
-
-    while sum(used.values()) < 20:
-        (ticket, _), *rest = line.take(rng.randint(1, 9), 0.0)
-        line.put_back(rest, 0.0)
-        line.charge(ticket, costs[ticket])
-        line.put(ticket, None)
-        used[ticket] += costs[ticket]
-    assert list(used.values()) == pytest.approx([16 / len(callers)] * len(callers) + [4], rel=0.15)
-    assert len(line) == 3 * len(costs)
-
-
-def test_a_query_yields_to_newer_ones_after_half_of_its_wait():
-    line = QueryQueue(lambda _: True)
-    for name, since, wait in [("old", 0, 10), ("new", 4, 10), ("patient", 4, math.inf)]:
-        line.put(Ticket.within(since, wait), name)
-    assert [line.take(1, 6)[0][1] for _ in range(3)] == ["new", "old", "patient"]
+def test_cpu_times_tell_how_many_threads_help(thread_cpu, process_cpu, threads):
+    limit = ThreadLimit(8)
+    limit.slow_query_ended(1.0, thread_cpu, process_cpu)
+    assert limit.useful_threads == threads

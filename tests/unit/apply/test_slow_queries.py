@@ -20,7 +20,7 @@ from raftify_ffi import (
     Refused,
     connect_blocking,
 )
-from raftify_ffi._apply import query_threads
+from raftify_ffi._apply import fast_queries, query_threads
 from raftify_ffi._apply.query_threads import SLOW_QUERY_ADVICE
 from support.harness import one_node
 from support.node.slow_queries import Gate, Purse
@@ -60,7 +60,7 @@ async def test_a_query_holds_up_the_event_loop_no_more_than_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, seconds in (("_FAST_QUERY_S", TIMEOUT), ("_REPEAT_WINDOW_S", TIMEOUT), ("_LOOP_STALL_S", 0.0)):
-        monkeypatch.setattr(query_threads, name, seconds)
+        monkeypatch.setattr(fast_queries, name, seconds)
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
         for caller in (raft, client):
             places = [await caller.call(Purse.thread) for _ in range(5)]

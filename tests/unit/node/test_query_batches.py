@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from raftify_ffi import ApplyError, Closed, RaftTimeout, Replicated, query
-from raftify_ffi._apply import query_threads
+from raftify_ffi._apply import fast_queries, query_threads
 from raftify_ffi._ffi.node import NativeNode
 from raftify_ffi._replicated.machine.machine import Machine
 from support.harness import one_node
@@ -70,7 +70,7 @@ async def test_concurrent_queries_share_a_barrier_and_their_trips_to_the_thread(
         assert results == list(range(1, 1001))
         assert len([timeout_ms for _, _, timeout_ms in barriers if timeout_ms == 1_000_000]) <= 2
         assert len(trips) <= 5
-        assert len([delay for delay, *_ in timers if 800 < delay <= 1000]) <= 2
+        assert len([delay for delay, *_ in timers if 800 < delay <= 1000]) <= 3  # the batches' and the queue's
 
 
 async def test_an_error_or_a_cancellation_affects_only_its_own_query(tmp_path):
@@ -93,7 +93,7 @@ async def test_queries_of_a_batch_do_not_share_their_decimal_context(tmp_path):
 
 async def test_a_query_that_was_fast_on_one_part_does_not_block_the_loop_for_another(tmp_path, monkeypatch):
     for name in ("_FAST_QUERY_S", "_REPEAT_WINDOW_S"):
-        monkeypatch.setattr(query_threads, name, TIMEOUT)
+        monkeypatch.setattr(fast_queries, name, TIMEOUT)
 
     async with one_node(tmp_path, Wallet()) as raft:
         threads = [await raft.at(part).call(Purse.thread) for part in ("small", "small", "large")]
@@ -151,8 +151,9 @@ async def test_each_query_of_a_closed_node_gets_its_own_error(tmp_path):
 
 
 def test_ctrl_c_during_a_batch_reaches_the_program_and_loses_no_query(tmp_path, monkeypatch):
-    for name in ("_FAST_QUERY_S", "_REPEAT_WINDOW_S", "_BLOCKING_WAIT_S"):
-        monkeypatch.setattr(query_threads, name, TIMEOUT)
+    for name in ("_FAST_QUERY_S", "_REPEAT_WINDOW_S"):
+        monkeypatch.setattr(fast_queries, name, TIMEOUT)
+    monkeypatch.setattr(query_threads, "_BLOCKING_WAIT_S", TIMEOUT)
 
     async def main():
         async with one_node(tmp_path, Calculator()) as raft:

@@ -17,8 +17,10 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Replicated, command, query
-from raftify_ffi._apply.query import Query
+from raftify_ffi._apply.decimal_context import DecimalContext
+from raftify_ffi._apply.query import Query, QueryEnvironment
 from raftify_ffi._apply.query_threads import QueryThreads
+from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._capacity import admission
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._ffi.logs import NodeLog
@@ -198,9 +200,9 @@ async def test_an_abandoned_query_frees_its_result() -> None:
         ended()
         del result
 
-    abandoned = Query(work, "", b"", b"", asyncio.Future(), Context())
+    abandoned = Query(work, "", b"", b"", QueryEnvironment(DecimalContext()), asyncio.Future(), Context())
     assert abandoned.give_up()
-    abandoned.run()
+    abandoned.run_on_thread()
     assert (abandoned.has_ended, len(results)) == (True, 0)
 
 
@@ -212,7 +214,8 @@ def test_a_rejection_does_not_refer_to_its_batch(machine: Machine) -> None:
 
 
 async def test_queries_wait_without_a_thread_while_a_large_result_is_encoded() -> None:
-    threads, finish, used = QueryThreads(60, lambda _: False, lambda error: error, NodeLog(1)), threading.Event(), []
+    threads = QueryThreads(60, Scheduler(), DecimalContext(), lambda: None, lambda error: error, NodeLog(1))
+    finish, used = threading.Event(), []
 
     def work(_: bytes, ended: Any) -> bytes:
         ended()
@@ -221,7 +224,7 @@ async def test_queries_wait_without_a_thread_while_a_large_result_is_encoded() -
         return bytes(2 * MIB)
 
     first, *others = queries = [
-        Query(work, "", b"", b"%d" % number, asyncio.Future(), Context()) for number in range(8)
+        Query(work, "", b"", b"%d" % number, threads.environment, asyncio.Future(), Context()) for number in range(8)
     ]
     threads.run([first])
     await until(lambda: used)

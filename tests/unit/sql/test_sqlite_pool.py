@@ -16,7 +16,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import InvalidConfig, Refused
-from raftify_ffi._apply.query_queue import NO_DEADLINE
+from raftify_ffi._apply.query_ticket import NO_DEADLINE
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._sql.commands import write_command, write_query, write_session_query
 from raftify_ffi._sql.errors import NODE_BUSY

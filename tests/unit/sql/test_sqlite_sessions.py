@@ -85,7 +85,7 @@ async def test_slow_queries_do_not_block_others_and_start_again_when_a_thread_is
         sql = f"{ENDLESS} SELECT count(*) FROM n"
         asked = (db.methods.query(write_session_query(id, sql, (), 3600, False, None, 0)) for id in ids)
         slow = [asyncio.ensure_future(one) for one in asked]
-        await until(lambda: len(db.store._node.opened.queries._slow_threads._line) == 2)
+        await until(lambda: len(db.store._node.opened.queries._slow_threads._queue) == 2)
         monkeypatch.setattr(queries, "_SLOW_QUERY_S", TIMEOUT)
         assert await db.ask("SELECT 1") == [(1,)]
         for id, task in zip(ids, slow):
@@ -109,7 +109,7 @@ async def test_a_statement_that_is_slow_with_some_parameters_stays_fast_with_oth
             return asyncio.ensure_future(db.methods.query(query))
 
         slow = [count(number, limit=-1) for number in range(2)]
-        await until(lambda: db.store._node.opened.queries._slow_threads._line)
+        await until(lambda: db.store._node.opened.queries._slow_threads._queue)
         monkeypatch.setattr(queries, "_SLOW_QUERY_S", TIMEOUT)
         assert await asyncio.wait_for(count(2, limit=1), TIMEOUT)
         assert all(task.cancel() for task in slow)

@@ -1,0 +1,90 @@
+"""Passes the library's queries for a replicated class to its threads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partial
+from typing import Any
+
+from .._errors import Closed, MachineFailed
+from .._ffi.logs import NodeLog
+from .._ffi.node import NativeNode
+from .applier import Applier
+from .queries import Queries
+from .query import Query
+from .query_ticket import Ticket
+
+
+class ThreadQueries(Queries):
+    """Runs equal queries once, and gives the result to all their callers."""
+
+    def __init__(self, node: NativeNode, query: Callable[..., Any], applier: Applier, log: NodeLog) -> None:
+        super().__init__(node, query, applier, log)
+        assert applier.scheduler.threads is not None
+        self._threads = applier.scheduler.threads
+        #: The unfinished queries, by their bytes. The state cannot change while one of them runs, so an equal query
+        #: shares its result instead of building a copy.
+        self._shared: dict[bytes, Query] = {}
+
+    def cancel(self, token: int) -> None:
+        self._waiting.pop(token, None)
+        if (running := self._running.get(token)) is None:
+            return
+        if any(future is running and other != token for other, future in self._running.items()):
+            del self._running[token]
+        else:
+            running.cancel()
+
+    def _serve(self) -> None:
+        self._is_due = False
+        if self._applier.has_ended:
+            self._waiting.clear()
+            return
+
+        passed, new = [], []
+        for token, (ticket, data) in self._waiting.items():
+            query = self._shared.get(data)
+            if query is None or query.future.done():
+                query = self._new_query(ticket, data)
+                self._shared[data] = query
+                new.append(query)
+            self._running[token] = query.future
+            passed.append((token, ticket, query))
+        self._waiting.clear()
+
+        try:
+            self._threads.run(new)
+        finally:  # also after Ctrl-C
+            for token, ticket, query in passed:
+                answer = self._running[token]
+                if answer.done():
+                    self._ended(token, query.data, answer)
+                else:
+                    answer.add_done_callback(partial(self._ended, token, query.data))
+                del answer  # it may hold an error, whose traceback holds this frame
+
+                if ticket is not query.ticket:
+                    self._threads.share(query, ticket)
+
+    def _new_query(self, ticket: Ticket, data: bytes) -> Query:
+        future = self._loop.create_future()
+        return Query(self._query, "", b"", data, self._threads.environment, future, copy_context(), ticket)
+
+    def _ended(self, token: int, query: bytes, answer: asyncio.Future[Any]) -> None:
+        shared = self._shared.get(query)
+        if shared is not None and shared.future.done():
+            del self._shared[query]
+        if self._running.pop(token, None) is None or answer.cancelled():
+            return
+        if (error := answer.exception()) is not None:
+            self._failed(token, error)
+        else:
+            self._reply(token, answer.result(), failed=False)
+
+    def _failed(self, token: int, error: BaseException) -> None:
+        is_stopping = self._threads.is_stopped or self._applier.has_ended
+        if is_stopping and isinstance(error, (Closed, MachineFailed)):
+            return  # the query did not fail, and the caller will ask another node
+        super()._failed(token, error)
