@@ -1,6 +1,6 @@
 # The benchmarks, which benches/README.md describes. They run on the optimised wheel.
 
-.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-migrations bench-calls bench-disk bench-sql bench-busy bench-parts plots
+.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-migrations bench-calls bench-disk bench-sql bench-busy bench-queries bench-parts plots
 
 RUN_BENCH = BENCH_PYTHON="$${BENCH_PYTHON:-$(OPTIMISED_BIN)/python}" $(OPTIMISED_BIN)/python
 
@@ -35,6 +35,9 @@ bench-sql: $(OPTIMISED) ## bench: compare SQL transactions with replicated Postg
 bench-busy: $(OPTIMISED) ## bench: count how often a blocking call waits for the GIL, next to psycopg and redis-py
 	@BENCH_PYTHON=$(OPTIMISED_BIN)/python $(MAKE) --silent -C benches/peers clients
 	@$(RUN_BENCH) benches/busy_host.py $(BENCH)
+
+bench-queries: $(OPTIMISED) ## bench: measure a node beside slow queries and watches, with and without its limits on threads
+	@$(RUN_BENCH) benches/slow_queries.py $(BENCH)
 
 bench-parts: $(OPTIMISED) ## bench: benchmark components alone: the core without disk or network, the log engines, and the bridge in C and Python
 	@cargo build --quiet --release --locked --package raftify-engine --example bench_core --example bench_log

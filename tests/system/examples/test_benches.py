@@ -205,6 +205,13 @@ def test_calls_are_measured_beside_a_busy_thread(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
+def test_a_node_is_measured_beside_slow_queries(tmp_path: Path) -> None:
+    done = run(["slow_queries.py", "--secs", "0.2", "--windows", "1"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    rows = [line.split("|") for line in done.stdout.splitlines()[2:]]
+    assert len(rows) == 4 and all(has_figures(row[3:]) for row in rows), done.stdout
+
+
 def test_blocking_calls_are_measured(tmp_path: Path) -> None:
     done = run(["-m", "kit", "--only", "blocking", "--windows", "1", "raftify"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
