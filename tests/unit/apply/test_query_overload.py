@@ -135,17 +135,19 @@ async def paused(raft, monkeypatch):
 
 
 async def teach_thread_limit(raft, monkeypatch, *, cores):
-    """Runs a slow query, during which the CPU clocks say that it uses this many cores."""
+    """Runs a slow query, which counts as having used this many cores if both CPU times arrive."""
+    estimate = ThreadLimit.slow_query_ended
 
-    def cpu_time():
-        return cores * time.monotonic()
+    def with_fixed_times(limit, seconds, thread_cpu, process_cpu):
+        estimate(limit, 1.0, cores * (thread_cpu > 0), cores * (process_cpu > 0))
 
-    clocks = SimpleNamespace(monotonic=time.monotonic, thread_time=cpu_time, process_time=cpu_time)
+    clocks = SimpleNamespace(monotonic=time.monotonic, thread_time=time.monotonic, process_time=time.monotonic)
     monkeypatch.setattr(query_threads, "time", clocks)
+    monkeypatch.setattr(ThreadLimit, "slow_query_ended", with_fixed_times)
     hold_queries()
     slow = asyncio.create_task(raft.call(Reports.report, "slow"))
     await until(lambda: STARTED)
-    await asyncio.sleep(0.02)  # stands for work
+    await asyncio.sleep(2 * query_threads._BLOCKING_WAIT_S)  # stands for work
     OPENED.set()
     await slow
 
@@ -348,7 +350,8 @@ async def test_a_shared_query_stays_for_its_patient_caller(tmp_path, monkeypatch
                 break
 
 
-async def test_a_light_caller_passes_a_backlog_on_the_event_loop(tmp_path):
+async def test_a_light_caller_passes_a_backlog_on_the_event_loop(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftify_ffi._apply.loop_queries._MAX_BATCH_QUERIES", 1)
     store = Recording()
     async with one_node(tmp_path, store) as raft, stale_client(raft) as heavy, stale_client(raft) as light:
         await asyncio.gather(heavy.query(b"first"), light.query(b"first"))
@@ -450,7 +453,7 @@ async def test_only_a_series_of_computing_reruns_waits_for_each_other(tmp_path, 
         assert len(STARTED) == threads
 
         OPENED.set()
-        assert await results == [1] * 6
+        assert await asyncio.wait_for(results, TIMEOUT) == [1] * 6
 
 
 async def test_a_fast_rerun_ends_a_series_of_slow_ones(tmp_path, monkeypatch):
