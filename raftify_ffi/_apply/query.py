@@ -43,8 +43,7 @@ class QueryEnvironment:
 class Query(Struct, eq=False):
     """A query that runs, or waits for its turn.
 
-    Hundreds of these are alive at once. Every further object that one of them owns makes the garbage collector run more
-    often.
+    A batch has hundreds of these, so every further object that they own makes the garbage collector run more often.
     """
 
     work: Work

@@ -94,13 +94,14 @@ class QueryQueue(Generic[T]):
         self._check_late_at(ticket.start_by)
 
     def put_back(self, taken: Reversible[Group[T]], now: float) -> None:
-        """Returns the queries that were just taken, and still wait, to their places."""
+        """Puts the queries that still wait at the front, because their turn has come but they have not started."""
         for ticket, queries in reversed(taken):
             if waiting := list(filter(self._is_waiting, queries)):
                 lane = self._lane(ticket)
                 groups = lane.yielded if ticket.yields_at <= now else lane.recent
                 groups.appendleft((ticket, waiting))
                 self._length += len(waiting)
+                self._check_late_at(ticket.start_by)
 
     def take(self, count: int, now: float, *, calls_only: bool = False) -> list[Group[T]]:
         """Removes up to `count` calls, or as many reruns, in the order in which they should run.

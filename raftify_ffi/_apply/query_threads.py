@@ -64,6 +64,10 @@ class _Schedule(Protocol):
     def postpone_queries(self, run: Callable[[object], None]) -> bool: ...
 
 
+def _by_ticket(queries: list[Query]) -> list[Group[Query]]:
+    return [(ticket, list(group)) for ticket, group in groupby(queries, _ticket_of)]
+
+
 def _mark_as_taken(groups: list[Group[Query]]) -> list[Query]:
     """Returns the queries that still waited. One that several callers share appears once, with its first ticket."""
     queries = []
@@ -157,7 +161,7 @@ class QueryThreads:
         #: How long commands wait for a query, in seconds.
         self._patience = patience
         self._schedule = schedule
-        #: Returns an error if a store method has failed partway, so that nobody may read the store.
+        #: Returns an error if a store method has failed partway, which makes the store unreadable.
         self._damage = damage
         #: Adds the reason to a `Closed` error if the node has failed.
         self._explain = explain
@@ -192,6 +196,9 @@ class QueryThreads:
             return
 
         fast, others = self._fast_queries.split(queries, time.monotonic())
+        if others and not fast and self._start_if_idle(others):
+            return
+
         self._enqueue(others)
         if fast and self._schedule.busy:
             self._enqueue(fast)  # only the queue notices if they are late
@@ -215,9 +222,21 @@ class QueryThreads:
             self._queue.put(ticket, [query])
             self._flush_soon()
 
+    def _start_if_idle(self, queries: list[Query]) -> bool:
+        """Starts a batch that has nothing to take turns with. That saves a sequential caller a tenth of its CPU time."""
+        is_idle = 0 < len(self._idle) == len(self._threads) and not (self._is_due or self._queue)
+        if not is_idle or len(queries) > _MAX_BATCH_QUERIES or self.environment.encoding.locked():
+            return False
+        if self._schedule.postpone_queries(self._flush):
+            self._is_due = True
+            return False
+
+        self._hand_over(self._idle.pop(), _by_ticket(queries), _BLOCKING_WAIT_S)
+        return True
+
     def _enqueue(self, queries: list[Query]) -> None:
-        for ticket, group in groupby(queries, _ticket_of):
-            self._queue.put(ticket, list(group))
+        for ticket, group in _by_ticket(queries):
+            self._queue.put(ticket, group)
 
     def _refuse(self, queries: list[Query]) -> None:
         for query in queries:

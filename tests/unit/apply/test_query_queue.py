@@ -107,6 +107,13 @@ def test_a_query_yields_to_newer_ones_after_half_of_its_wait(world):
     assert [world.queue.take(1, 6)[0][1] for _ in range(3)] == [["new"], ["old"], ["patient"]]
 
 
+def test_a_query_that_an_idle_thread_gives_back_is_skipped_on_time(world):
+    ticket = world.waiting["query"] = Ticket.issue(world, world.now, 1)
+    world.queue.put_back([(ticket, ["query"])], world.now)
+    world.advance(1)
+    assert not world.waiting
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_each_query_starts_once_or_is_skipped_on_time(world, seed):
     rng, queue = random.Random(seed), world.queue
