@@ -33,7 +33,7 @@ class LoopQueries(Queries):
         self._queue: QueryQueue[int] = QueryQueue(self._waiting.__contains__)
 
     def _add(self, ticket: Ticket, data: bytes) -> None:
-        super()._add(ticket, data)
+        self._waiting[ticket.token] = ticket, data
         self._queue.put(ticket, [ticket.token])
 
     def cancel(self, token: int) -> None:

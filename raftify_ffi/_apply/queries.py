@@ -58,8 +58,9 @@ class Queries(ABC):
         else:
             self._serve()
 
+    @abstractmethod
     def _add(self, ticket: Ticket, data: bytes) -> None:
-        self._waiting[ticket.token] = ticket, data
+        """Adds a query to `_waiting`."""
 
     def _serve_soon(self) -> None:
         self._is_due = True

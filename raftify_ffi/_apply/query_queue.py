@@ -91,7 +91,8 @@ class QueryQueue(Generic[T]):
         """Adds queries. The list then belongs to the queue."""
         self._lane(ticket).recent.append((ticket, queries))
         self._length += len(queries)
-        self._check_late_at(ticket.start_by)
+        if ticket.start_by < self._late_check_at:
+            self._check_late_at(ticket.start_by)
 
     def put_back(self, taken: Reversible[Group[T]], now: float) -> None:
         """Puts the queries that still wait at the front, because their turn has come but they have not started."""
@@ -113,24 +114,24 @@ class QueryQueue(Generic[T]):
         lanes = self._reruns if is_rerun else self._calls
 
         taken: list[Group[T]] = []
+        wanted = count
         for caller in sorted(lanes, key=lambda caller: self._usage.get((caller, is_rerun), 0.0)):
             lane = lanes[caller]
             groups = lane.next_groups(now)
             while groups and count:
-                ticket, queries = groups[0]
-                first = queries[:count]
-                del queries[:count]
-                if not queries:
-                    groups.popleft()
-
-                taken.append((ticket, first))
-                count -= len(first)
-                self._length -= len(first)
+                ticket, queries = group = groups.popleft()
+                if len(queries) > count:
+                    groups.appendleft(group)
+                    group = ticket, queries[:count]
+                    del queries[:count]
+                taken.append(group)
+                count -= len(group[1])
 
             if not (lane.recent or lane.yielded):
                 del lanes[caller]
             if not count:
                 break
+        self._length -= wanted - count
         return taken
 
     def charge(self, ticket: Ticket, seconds: float) -> None:

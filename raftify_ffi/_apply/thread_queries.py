@@ -28,6 +28,9 @@ class ThreadQueries(Queries):
         #: shares its result instead of building a copy.
         self._shared: dict[bytes, Query] = {}
 
+    def _add(self, ticket: Ticket, data: bytes) -> None:
+        self._waiting[ticket.token] = ticket, data
+
     def cancel(self, token: int) -> None:
         self._waiting.pop(token, None)
         if (running := self._running.get(token)) is None:
