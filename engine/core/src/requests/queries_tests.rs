@@ -231,6 +231,17 @@ fn a_client_with_many_queries_does_not_keep_another_waiting() {
 }
 
 #[test]
+fn clients_that_fill_the_program_together_leave_room_for_a_few_queries_of_another() {
+    let (mut core, budget) = (asked_leader(), Budget::for_replies(1 << 30));
+    let mut ask = |account: &Account| {
+        (0..64).for_each(|_| core.submit(0, question_of(account, "slow", None), None));
+        serve(&mut core).queries.len()
+    };
+    let admitted: Vec<usize> = (0..50).map(|_| ask(&budget.account())).collect();
+    assert_eq!(admitted, [vec![64; 16], vec![8; 32], vec![0; 2]].concat());
+}
+
+#[test]
 fn queries_wait_until_their_client_has_read_its_replies_and_run_at_most_twice() {
     for size in [100_000, 5_000_000] {
         let (mut core, budget) = (asked_leader(), Budget::for_replies(1 << 20));

@@ -122,3 +122,50 @@ impl QueryTurns {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WATCHES: u64 = 0;
+
+    fn query_of(caller: u64, id: u64) -> MachineQuery {
+        let data = Bytes::from(vec![u8::try_from(caller).unwrap()]);
+        MachineQuery { id, data, is_watched: caller == WATCHES, caller, start_within: None }
+    }
+
+    /// Runs `count` queries of callers that always have another one, and returns whose they were. `cost` gets the
+    /// caller, and the number of queries so far.
+    fn run(callers: u64, count: u64, cost: impl Fn(u64, u64) -> Micros) -> Vec<u64> {
+        let mut turns = QueryTurns::default();
+        let mut now = 0;
+        (0..callers).for_each(|caller| turns.push(query_of(caller, caller), now));
+
+        let mut order = Vec::new();
+        for number in 0..count {
+            let Some(QueryStep::Run(_, data)) = turns.next_step(now) else { panic!("no query runs") };
+            let caller = u64::from(data[0]);
+            now += cost(caller, number);
+            turns.finished(now);
+            turns.push(query_of(caller, callers + number), now);
+            order.push(caller);
+        }
+        order
+    }
+
+    #[test]
+    fn s46_callers_get_equal_time_and_watches_a_quarter_of_that() {
+        let cost = |caller: u64| if caller == 2 { 10 * TURN } else { TURN };
+        let order = run(3, 1080, |caller, _| cost(caller));
+
+        let time_of = |caller| order.iter().filter(|one| **one == caller).count() as u64 * cost(caller) / TURN;
+        assert_eq!([WATCHES, 1, 2].map(time_of), [200, 800, 800]);
+    }
+
+    #[test]
+    fn s46_one_very_slow_query_costs_its_caller_a_limited_number_of_turns() {
+        let order = run(2, 1500, |_, number| if number == 1 { 60 * MAX_DEBT } else { TURN });
+        assert_eq!(order[1], 1);
+        assert!(order[2..].contains(&1));
+    }
+}
