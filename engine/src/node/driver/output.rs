@@ -8,7 +8,7 @@ use super::Driver;
 use crate::core::types::handover::{Handover, Reason};
 use crate::error::{Committed, Error, ErrorCode};
 use crate::request::{Completion, Reply, FIRST_INTERNAL_TOKEN};
-use crate::status::{Event, Status};
+use crate::status::{Event, Role, Status};
 use crate::sys::locks::lock;
 use crate::transport::MembersWire;
 use crate::verification::{Difference, Group, ReplacedState};
@@ -210,6 +210,7 @@ impl Driver {
             paused: self.pause.is_announced(),
             blocked: self.is_program_blocked(),
             forwarding: Some(self.core.is_forwarding()),
+            removed: status.role == Role::Removed,
             election_timeout_ms: millis(config.election_timeout()),
             heartbeat_interval_ms: millis(config.heartbeat_interval()),
         }

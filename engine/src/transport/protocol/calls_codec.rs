@@ -81,6 +81,9 @@ pub struct MembersWire {
     /// Whether the commands that the sender accepts are reaching a leader. `None` from an older release.
     #[prost(bool, optional, tag = "20")]
     pub forwarding: Option<bool>,
+    /// Whether the sender was removed, so that its list no longer changes. A node of an older release does not say.
+    #[prost(bool, tag = "21")]
+    pub removed: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -163,6 +166,7 @@ pub fn decode_members(message: &[u8]) -> Option<MembersWire> {
                 18 => members.election_timeout_ms = decode_varint(&mut field)?,
                 19 => members.heartbeat_interval_ms = decode_varint(&mut field)?,
                 20 => members.forwarding = Some(decode_varint(&mut field)? != 0),
+                21 => members.removed = decode_varint(&mut field)? != 0,
                 _ => {}
             }
             Ok(())
@@ -280,11 +284,11 @@ mod tests {
         fn members_arrive_as_they_were_and_are_no_answers(
             addrs in prop::collection::vec(".*", 0..MOST_MEMBERS), term: u64, leads: bool, leader: String,
             cluster: Vec<u8>, paused: bool, blocked: Option<bool>, election_timeout_ms: u64, heartbeat_interval_ms: u64,
-            forwarding: Option<bool>,
+            forwarding: Option<bool>, removed: bool,
         ) {
             let members = MembersWire {
                 addrs, term, leads, leader, cluster, paused, blocked, election_timeout_ms, heartbeat_interval_ms,
-                forwarding,
+                forwarding, removed,
             };
             let message = encode_members(members.clone());
             prop_assert_eq!(decode_members(&message), Some(members));
