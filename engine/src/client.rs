@@ -4,8 +4,9 @@
 //!
 //! [`main_task`] accepts requests. Most are answered quickly, and [`fast_path`] tracks those together; every other
 //! [`request`] gets its own task, and is retried by [`attempts`]. Below them, [`slow_node`], [`search`] and
-//! [`silence`] probe the nodes, and [`cluster`] chooses one from the health records in [`node`]. All durations are in
-//! [`timing`]. The network protocol is in `transport`.
+//! [`silence`] decide when to leave a node, and [`cluster`] chooses one from the health records in [`node`]. They take
+//! the addresses from [`members`], and the nodes' statuses from [`prober`]. All durations are in [`timing`]. The network
+//! protocol is in `transport`.
 //!
 //! Invariants (S15, three outcomes):
 //!
@@ -16,13 +17,16 @@
 mod attempts;
 mod backup;
 mod cluster;
+mod contact;
 mod deadlines;
 mod diagnosis;
 mod fast_path;
 mod group_start;
 mod main_task;
+mod members;
 mod node;
 mod pacer;
+mod prober;
 mod repeat;
 mod request;
 mod search;
@@ -48,6 +52,7 @@ use backup::Transfer;
 use cluster::Cluster;
 use deadlines::{for_the_node, timed_out};
 use main_task::{Input, MainTask, Pending, ProposalKind};
+use members::Members;
 use node::{dialling, unreachable_node};
 use repeat::Repeater;
 use request::RequestContext;
@@ -96,6 +101,7 @@ pub struct Client {
     /// The close signal. It bypasses `inputs` so that it does not queue behind earlier requests.
     closing: Arc<Notify>,
     pending: Arc<Pending>,
+    members: Arc<Members>,
 }
 
 impl Client {
@@ -122,7 +128,8 @@ impl Client {
             names.alias = Some((first.clone(), target.clone()));
         }
         let (tell, answers) = mpsc::unbounded_channel();
-        let cluster = Cluster::new(addrs, names, Tls::of_client(&options.tls)?, ClientLink::new(tell));
+        let members = Arc::new(Members::new(addrs));
+        let cluster = Cluster::new(Arc::clone(&members), names, Tls::of_client(&options.tls)?, ClientLink::new(tell));
         let context = RequestContext {
             cluster: Arc::new(cluster),
             default_timeout: options.default_timeout,
@@ -131,7 +138,7 @@ impl Client {
             always_in_session: options.session,
         };
         let (inputs, inbox) = mpsc::unbounded_channel();
-        let client = Client { inputs, closing: Arc::default(), pending: Arc::default() };
+        let client = Client { inputs, closing: Arc::default(), pending: Arc::default(), members };
         let main_task = MainTask::new(context, Arc::clone(&client.pending), sink);
         runtime.spawn(main_task.run(inbox, answers, Arc::clone(&client.closing)))?;
         Ok(client)
@@ -142,6 +149,16 @@ impl Client {
     pub fn submit(&self, token: Token, request: Request, timeout: Timeout) -> Result<()> {
         let bytes = request.command_bytes();
         self.accept(1, bytes, Input::Ask { token, request, timeout })
+    }
+
+    /// Like [`Self::submit`] with `Request::Status`, but also asks the members that the client has discovered.
+    pub fn member_status(&self, token: Token, timeout: Timeout) -> Result<()> {
+        self.accept(1, 0, Input::MemberStatus(token, timeout))
+    }
+
+    /// Returns every address that the client may use: the configured ones, and then those that it has discovered.
+    pub fn known_addrs(&self) -> Vec<String> {
+        self.members.all()
     }
 
     /// Accepts all of these proposals, to be sent in this order, or none of them. The leader admits them together.
@@ -196,7 +213,7 @@ impl Client {
     }
 
     /// Writes a backup of the cluster to a new file, and completes when the file is finished. The backup includes
-    /// everything acknowledged before this call. It is a snapshot from the first node that provides one, and
+    /// everything acknowledged before this call. It is a snapshot from the first member that provides one, and
     /// `Reply::Snapshot` holds the local path. Only an explicit timeout applies; without one, the backup fails when
     /// the transfer stalls.
     ///

@@ -45,10 +45,11 @@ LAYERS = {
         ["shrink"],
     ],
     "client": [
-        ["group_start", "timing"],
+        ["group_start", "members", "timing"],
         ["diagnosis"],
         ["deadlines", "node", "pacer"],
         ["cluster", "session_window"],
+        ["contact", "prober"],
         ["search"],
         ["shortcut", "silence", "slow_node", "slow_query"],
         ["attempts", "backup"],

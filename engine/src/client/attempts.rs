@@ -1,6 +1,7 @@
 //! The retry loop: sends a request until the reply is final, and combines the results of all attempts.
 //!
 //! Invariants (S15, three outcomes): a non-idempotent request is retried only if it was definitely not executed.
+//! A change of the members whose node was removed meanwhile counts as idempotent.
 //! Once an attempt has an unknown outcome, no later attempt can report the command as definitely not executed.
 
 use std::borrow::Cow;
@@ -15,10 +16,11 @@ use tokio::time::{sleep, sleep_until, Instant};
 
 use super::cluster::{Cluster, Route};
 use super::deadlines::for_the_node;
-use super::diagnosis::Condition;
+use super::diagnosis::{Condition, Finding};
 use super::group_start::GroupStart;
 use super::pacer::InFlight;
-use super::search::{has_not_joined, passed_over, replaced, switch_to_member, switched_from, Reason};
+use super::prober::probe;
+use super::search::{finish_search, passed_over, switch_to_member, switched_from, Reason};
 use super::session_window::CommandSlot;
 use super::silence::gone_silent;
 use super::slow_node::{attempt_expired, avoid_after_timeout, avoid_unless_working, condition_of, failed_over};
@@ -98,7 +100,13 @@ impl ClientCall<'_> {
     /// Whether this node will never serve the call, but another one may.
     fn needs_other_node(&self, error: &Error) -> bool {
         let has_diverged = error.code == ErrorCode::StateDiverged && error.committed == Committed::No;
-        has_diverged || has_left(error) || self.is_unknown_to_node(error)
+        has_diverged || has_left(error) || self.is_unknown_to_node(error) || self.is_interrupted_change(error)
+    }
+
+    /// Whether the node was removed, usually by this very change, before it could report the outcome. A change names
+    /// goals, so another member skips those that are reached, and waits for the rest.
+    fn is_interrupted_change(&self, error: &Error) -> bool {
+        error.code == ErrorCode::Removed && matches!(self, ClientCall::CountsEachTime(Request::ChangeMembers(_)))
     }
 
     fn is_idempotent(&self) -> bool {
@@ -224,7 +232,7 @@ async fn until_final(
     let mut backoff = RETRY_BACKOFF_MIN;
     let mut patience = call.patience();
     // How many times the request may switch nodes without backoff: about once per address.
-    let mut free = cluster.addrs.len().max(3);
+    let mut free = cluster.members.configured.len().max(3);
     // Nodes found unusable since any other node last replied: they were removed but are still running, belong to
     // another cluster, or do not support queries.
     let mut gone: HashSet<String> = HashSet::new();
@@ -259,19 +267,20 @@ async fn until_final(
             Err(error) if call.goes_on_after(&error) => error,
             // Another node may have a valid certificate, so try each once. Do not keep retrying after that: a bad
             // client certificate will not fix itself.
-            Err(error) if error.code == ErrorCode::Tls && cluster.addrs.len() > 1 && free > 0 => error,
+            Err(error) if error.code == ErrorCode::Tls && cluster.members.configured.len() > 1 && free > 0 => error,
             Err(error) if call.needs_other_node(&error) => {
+                progress.attempt_failed(&error);
                 gone.insert(addr.clone());
-                let all = cluster.addrs.iter().all(|addr| gone.contains(addr));
-                if all && !(has_left(&error) && replaced(cluster, &addr, &call.request(deadline, progress)).await) {
+                if !has_alternative(cluster, &addr, &call.request(deadline, progress), &error, &gone).await {
                     return Err(error);
                 }
                 error
             }
+            Err(error) if error.code == ErrorCode::Removed => return Err(removed_before_reply(&addr, &error)),
             result => return result,
         };
         progress.attempt_failed(&error);
-        let unreachable = error.code == ErrorCode::ConnectionFailed;
+        let search_reason = reason_to_search(&error);
         let is_out_of_time = error.code == ErrorCode::Timeout && is_over(deadline);
         let moved = match (error.code, &error.leader) {
             (ErrorCode::Timeout, _) if cluster.is_bypassed(&addr, &call.request(deadline, progress)) => true,
@@ -296,18 +305,26 @@ async fn until_final(
             (ErrorCode::Timeout, _) if call.is_idempotent() => {
                 patience = patience.map(|patience| patience.saturating_mul(2));
                 avoid_after_timeout(cluster, &addr);
-                cluster.addrs.len() > 1
+                cluster.members.configured.len() > 1
             }
             (ErrorCode::Overloaded | ErrorCode::Timeout | ErrorCode::ResultLost, _) => false,
             _ => {
                 cluster.leave(&addr);
-                cluster.addrs.len() > 1 || cluster.pick() != addr
+                cluster.members.configured.len() > 1 || cluster.pick() != addr
             }
         };
         match error.code {
             // The reply from an unusable node is more informative than a failed connection to another, so keep it
             // as the last error.
             ErrorCode::ConnectionFailed if !gone.is_empty() => {}
+            // At the deadline, this is an outage of the other members, which callers such as watches outlast.
+            ErrorCode::Removed if cluster.has_other_member(&addr, &call.request(deadline, progress)) => {
+                let text = format!(
+                    "the node at {addr} was removed, and no remaining member has replied; check that they are running, \
+                     or pass the address of a current member"
+                );
+                *lock(&progress.last) = Some(Error::not_done(ErrorCode::NoLeader, text));
+            }
             _ => {
                 if !call.needs_other_node(&error) {
                     gone.clear();
@@ -324,10 +341,10 @@ async fn until_final(
             free = free.saturating_sub(1);
             continue;
         }
-        // The cluster may still be running even if all of the configured addresses are unreachable.
+        // The cluster may still be running even if all of the configured addresses are unusable.
         tokio::select! {
             biased;
-            () = switched_from(cluster, &addr, &request), if unreachable => {}
+            () = switched_from(cluster, &addr, &request, search_reason) => {}
             () = sleep(jitter(backoff)) => {}
         }
         // Such a retry would turn a definite rejection into a timeout with an unknown outcome. The caller's deadline timer
@@ -337,6 +354,47 @@ async fn until_final(
         }
         backoff = backoff.saturating_mul(2).min(RETRY_BACKOFF_MAX);
     }
+}
+
+/// Whether another node may still serve a request that the node at `addr` never will. `gone` holds all such nodes.
+async fn has_alternative(
+    cluster: &Cluster,
+    addr: &str,
+    request: &Request,
+    error: &Error,
+    gone: &HashSet<String>,
+) -> bool {
+    if cluster.members.configured.iter().any(|addr| !gone.contains(addr)) {
+        return true;
+    }
+    if !matches!(error.code, ErrorCode::Removed | ErrorCode::ClusterMismatch) {
+        return false;
+    }
+
+    finish_search(cluster, addr, request).await;
+    let has_moved = !gone.contains(&cluster.pick());
+    // A removed node proves that the cluster had other members. Another cluster in its place usually means a restore.
+    has_moved || (error.code == ErrorCode::Removed && cluster.has_other_member(addr, request))
+}
+
+/// Returns why to look among all members after this error, and not only at the next configured address.
+fn reason_to_search(error: &Error) -> Option<Reason> {
+    match error.code {
+        ErrorCode::ConnectionFailed | ErrorCode::Removed | ErrorCode::ClusterMismatch => Some(Reason::Unusable),
+        // The node may not have joined, or may be cut off.
+        ErrorCode::NoLeader => Some(Reason::NoReply),
+        _ => None,
+    }
+}
+
+/// Returns the error for a request that cannot be retried. The node's own would tell the caller to join again.
+fn removed_before_reply(addr: &str, error: &Error) -> Error {
+    let (code, outcome) = match error.committed {
+        Committed::Yes => (ErrorCode::ResultLost, "was applied"),
+        _ => (ErrorCode::ConnectionFailed, "may still be applied"),
+    };
+    let text = format!("the node at {addr} was removed before it could reply; the request {outcome}");
+    Error::new(code, error.committed, text)
 }
 
 /// Waits until the client's window has room for a request. One that waits past `last_send` is never sent, because its
@@ -410,14 +468,17 @@ async fn attempt_on_member(
     progress: &Progress,
 ) -> Result<Reply> {
     let is_local = matches!(request, Request::Status | Request::Snapshot | Request::AcknowledgeReplacedStates);
-    if !is_local || cluster.addrs.len() < 2 {
+    if !is_local {
         return attempt(cluster, request, addr, deadline, patience, progress).await;
     }
-    let status = attempt(cluster, &Request::Status, addr, deadline, patience, progress).await?;
+    let own = Finding::new(attempt(cluster, &Request::Status, addr, deadline, patience, progress).await?);
     progress.mark_unsent();
     let limit = deadline.map_or(MEMBER_SEARCH_TIMEOUT, for_the_node).min(MEMBER_SEARCH_TIMEOUT);
-    let member = if has_not_joined(&status) { switch_to_member(cluster, addr, limit).await } else { None };
-    let (addr, status) = member.unwrap_or_else(|| (addr.to_owned(), status));
+    let member = if own.is_member() { None } else { switch_to_member(cluster, addr, limit).await };
+    let (addr, status) = match member {
+        Some(found) => (found.addr, found.finding.reply.clone()),
+        None => (addr.to_owned(), own.reply),
+    };
     match request {
         Request::Status => Ok(status),
         _ => attempt(cluster, request, &addr, deadline, patience, progress).await,
@@ -448,16 +509,15 @@ async fn reach(cluster: &Arc<Cluster>, request: &Request, addr: &str) -> Result<
     let (number, connection) = tokio::select! {
         biased;
         connected = cluster.channel(addr) => connected?,
-        () = passed_over(cluster, addr, request, Reason::NoConnection) => {
+        () = passed_over(cluster, addr, request, Reason::Unusable) => {
             return Err(Error::not_done(ErrorCode::ConnectionFailed, format!("cannot connect: {addr}: no reply")));
         }
     };
     // These requests are rare and cannot be retried, so a round trip that finds a silent node first is worth its cost.
     if is_administrative(request) {
-        let sent = Sent::default();
         tokio::select! {
             biased;
-            _ = connection.ask(addr, &Request::Status, None, &sent) => {}
+            _ = probe(cluster, addr) => {}
             error = gone_silent(cluster, addr) => {
                 cluster.node(addr).disconnect(number).await;
                 return Err(error);
@@ -542,7 +602,7 @@ async fn outcome(
             // retried.
             cluster.leave(addr);
         }
-        Err(_) => {}
+        Err(error) => cluster.rejected(addr, error),
         Ok(_) => cluster.served(addr, request),
     }
     result

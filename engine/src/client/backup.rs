@@ -1,6 +1,5 @@
 //! The client side of a backup and of the log stream: choosing a node, and deciding when to give up.
 
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +9,17 @@ use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::deadlines::timed_out;
-use super::search::is_unjoined;
+use super::prober::any_member;
 use super::silence::gone_silent;
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::request::{Reply, Request, SnapshotInfo, Timeout};
+use crate::request::{Reply, SnapshotInfo, Timeout};
 use crate::snapshots::BackupFile;
 use crate::sys::locks::lock;
 use crate::transport::rpc::backup::{fetch, NoBackup};
 use crate::transport::rpc::log_stream::LogStream;
+
+/// How often a transfer connects again to addresses that lead both to a member and to another node.
+const MAX_REDIALS: u32 = 8;
 
 /// A request that has a connection of its own.
 pub(super) enum Transfer {
@@ -63,23 +65,63 @@ pub(super) async fn run_transfer(
     Err(Error::not_done(ErrorCode::Closed, format!("{ended_by} before the backup was complete")))
 }
 
-/// Writes a backup of the cluster to a new file, from the first configured address that provides one.
-async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Option<Duration>) -> Result<Reply> {
-    let mut reasons: Vec<Error> = Vec::new();
-    let mut addrs: VecDeque<(&String, bool)> = cluster.addrs.iter().map(|addr| (addr, false)).collect();
-    let mut prefers_stream = true;
-    while let Some((addr, is_postponed)) = addrs.pop_front() {
-        let is_last = addrs.iter().all(|(_, is_postponed)| *is_postponed);
-        // A node that has not joined a cluster would wait a long time for a leader, so it is asked last.
-        if !is_postponed && !is_last && is_unjoined(cluster, addr).await {
-            addrs.push_back((addr, true));
-            continue;
+/// Chooses the nodes for a transfer, one after another. Members that reply to a probe come first.
+#[derive(Default)]
+struct Sources {
+    tried: Vec<String>,
+    /// An address that is preferred to no other.
+    postponed: Option<String>,
+    /// Whether a member has replied at the address that was chosen last.
+    has_member: bool,
+    redials: u32,
+}
+
+impl Sources {
+    fn untried(&self, cluster: &Cluster) -> Vec<String> {
+        let mut addrs = cluster.members.all();
+        addrs.retain(|addr| !self.tried.contains(addr));
+        addrs.sort_by_key(|addr| self.postponed.as_ref() == Some(addr));
+        addrs
+    }
+
+    async fn next(&mut self, cluster: &Cluster) -> Option<String> {
+        let preferred = self.untried(cluster).into_iter().next()?;
+        let found = any_member(cluster, preferred, &self.tried).await;
+        self.has_member = found.is_some();
+        let addr = match found {
+            Some(found) => found.addr,
+            // A node that has not joined a cluster would wait a long time for a leader, so it is asked last.
+            None => self.untried(cluster).into_iter().min_by_key(|addr| cluster.is_outsider(addr))?,
+        };
+        self.tried.push(addr.clone());
+        Some(addr)
+    }
+
+    /// Gives the last address another turn if a member is there, but the transfer's connection has reached another
+    /// node. That happens behind a load balancer.
+    fn missed_member(&mut self) {
+        if self.has_member && self.redials < MAX_REDIALS {
+            self.redials = self.redials.saturating_add(1);
+            self.tried.pop();
         }
+    }
+}
+
+/// Writes a backup of the cluster to a new file, from the first member that provides one.
+async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Option<Duration>) -> Result<Reply> {
+    let mut errors = Vec::new();
+    let mut sources = Sources::default();
+    let mut prefers_stream = true;
+    loop {
         let place = path.to_path_buf();
         let begun = tokio::task::spawn_blocking(move || BackupFile::begin(&place)).await;
         let file =
             begun.map_err(|_| Error::not_done(ErrorCode::Internal, "the thread that writes the file failed"))??;
-        // Giving up on the last address could only make the backup fail.
+
+        let Some(addr) = sources.next(cluster).await else { break };
+        let addr = addr.as_str();
+        // Giving up on the last member that replies could only make the backup fail.
+        let is_last = sources.has_member && sources.untried(cluster).is_empty();
         let gone = || async move {
             match is_last {
                 true => std::future::pending().await,
@@ -99,33 +141,36 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Opti
             // This client may be too slow for a stream, so it asks for a stored snapshot.
             Err(NoBackup::There(error)) if prefers_stream && error.code == ErrorCode::Overloaded => {
                 prefers_stream = false;
-                addrs.push_front((addr, is_postponed));
+                sources.tried.pop();
             }
-            Err(NoBackup::There(error)) => reasons.push(error),
+            Err(NoBackup::There(error)) if error.code != ErrorCode::Removed => errors.push(error),
+            Err(NoBackup::There(error) | NoBackup::Unopened(error)) => {
+                sources.missed_member();
+                errors.push(error);
+            }
         }
     }
-    // Prefer an error returned by a node to a connection failure.
-    let unreached = |error: &Error| error.code == ErrorCode::ConnectionFailed;
-    let informative = reasons.iter().position(|error| !unreached(error)).unwrap_or(0);
-    Err(reasons.into_iter().nth(informative).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address")))
+    Err(most_informative(errors, rank))
 }
 
 /// Reads one chunk from the open stream, or else from the first member that provides it.
 async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result<Reply> {
-    let mut addrs = cluster.others("", &Request::Read);
+    let mut sources = Sources::default();
     let open = lock(&cluster.log_stream).take();
     if let Some(stream) = open {
         // The stream may only have expired, so its member gets another chance, after the others.
-        addrs.sort_by_key(|addr| *addr == stream.addr);
+        sources.postponed = Some(stream.addr.clone());
         if let Ok(reply) = read_from(cluster, stream, first_index, false).await {
             return Ok(reply);
         }
     }
+
     let mut errors = Vec::new();
-    for addr in &addrs {
+    while let Some(addr) = sources.next(cluster).await {
         let read = async {
-            let channel = cluster.connect_apart(addr).await?;
-            let stream = LogStream::open(&cluster.client, addr, channel, gone_silent(cluster, addr)).await?;
+            let channel = cluster.connect_apart(&addr).await?;
+            let opened = LogStream::open(&cluster.client, &addr, channel, gone_silent(cluster, &addr)).await;
+            let stream = opened.inspect_err(|_| sources.missed_member())?;
             read_from(cluster, stream, first_index, true).await
         };
         match read.await {
@@ -133,14 +178,25 @@ async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result<Reply> {
             Err(error) => errors.push(error),
         }
     }
-    let rank = |error: &Error| match error.code {
+    Err(most_informative(errors, |error| match error.code {
         // That member may have the entries, so it is too early to report a gap.
         ErrorCode::Overloaded => 0,
         ErrorCode::HistoryLost => 1,
+        _ => rank(error),
+    }))
+}
+
+/// Prefers a member's error to a connection failure. A removed node's error counts only if no member is left.
+fn rank(error: &Error) -> u8 {
+    match error.code {
+        ErrorCode::Removed => 4,
         ErrorCode::ConnectionFailed => 3,
         _ => 2,
-    };
-    Err(errors.into_iter().min_by_key(rank).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address")))
+    }
+}
+
+fn most_informative(errors: Vec<Error>, rank: impl Fn(&Error) -> u8) -> Error {
+    errors.into_iter().min_by_key(rank).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address"))
 }
 
 /// Reads a chunk, and keeps the stream for the next call if that succeeds. The reply's `index` is 1 for a new stream.

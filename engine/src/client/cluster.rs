@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::diagnosis::Announced;
+use super::diagnosis::{Announced, Standing};
+use super::members::Members;
 use super::node::{dialling, unreachable_node, Health, Node};
 use super::pacer::Pacer;
 use super::timing::{Timing, DIAL_TIMEOUTS};
@@ -75,11 +76,7 @@ impl Shortcut {
 }
 
 pub(super) struct Cluster {
-    /// The addresses that the application configured.
-    pub(super) addrs: Vec<String>,
-    /// The addresses of all members, as reported by a node. They are tried if none of the configured addresses
-    /// responds. Some may be unreachable from this client.
-    learnt: Mutex<Vec<String>>,
+    pub(super) members: Arc<Members>,
     pub(super) shortcut: Shortcut,
     pub(super) pacer: Pacer,
     timing: Mutex<Timing>,
@@ -95,7 +92,7 @@ pub(super) struct Cluster {
     pub(super) client: ClientLink,
     tls: Option<Arc<Tls>>,
     names: HostNames,
-    /// The position in `addrs` of the node to ask while no leader is known.
+    /// The position among the configured addresses of the node to ask while no leader is known.
     next: AtomicUsize,
     leader: Mutex<Option<String>>,
     nodes: Mutex<HashMap<String, Arc<Node>>>,
@@ -108,10 +105,9 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(addrs: Vec<String>, names: HostNames, tls: Option<Arc<Tls>>, client: ClientLink) -> Self {
+    pub(super) fn new(members: Arc<Members>, names: HostNames, tls: Option<Arc<Tls>>, client: ClientLink) -> Self {
         Cluster {
-            addrs,
-            learnt: Mutex::default(),
+            members,
             shortcut: Shortcut::default(),
             pacer: Pacer::default(),
             timing: Mutex::default(),
@@ -135,27 +131,66 @@ impl Cluster {
         *lock(&self.timing)
     }
 
-    /// Records what the node at `addr` reports about its application and its timing.
+    /// Records what the node at `addr` reports about the members, its application and its timing.
     pub(super) fn note_report(&self, addr: &str, members: &MembersWire) {
         let announced = Announced { is_blocked: members.blocked, is_forwarding: members.forwarding };
-        self.health(addr, |health| health.announced = announced);
+        self.members.learn(members);
+        self.health(addr, |health| {
+            health.announced = announced;
+            health.standing = Standing::announced_in(members);
+        });
         if let Some(timing) = Timing::reported_in(members) {
             *lock(&self.timing) = timing;
         }
-    }
-
-    /// Records the addresses of all members.
-    pub(super) fn learn(&self, addrs: Vec<String>) {
-        *lock(&self.learnt) = addrs;
     }
 
     /// Returns the addresses of other members that can serve the request instead of `addr`. Status requests and
     /// acknowledgements go only to configured addresses, because they concern those particular nodes.
     pub(super) fn others(&self, addr: &str, request: &Request) -> Vec<String> {
         let is_local = matches!(request, Request::Status | Request::AcknowledgeReplacedStates);
-        let learnt = if is_local { Vec::new() } else { lock(&self.learnt).clone() };
-        let learnt = learnt.into_iter().filter(|addr| !self.addrs.contains(addr));
-        self.addrs.iter().cloned().chain(learnt).filter(|other| other != addr).collect()
+        let mut addrs = if is_local { self.members.configured.clone() } else { self.members.all() };
+        addrs.retain(|other| other != addr);
+        addrs
+    }
+
+    /// Whether a member other than `addr` could serve the request, even if it cannot be reached now.
+    pub(super) fn has_other_member(&self, addr: &str, request: &Request) -> bool {
+        let is_member = |other: &String| self.members.is_listed(other) && !self.health(other, |it| it.has_left());
+        self.others(addr, request).iter().any(is_member)
+    }
+
+    /// Whether the node at `addr` has said that it was removed, or has not joined.
+    pub(super) fn is_outsider(&self, addr: &str) -> bool {
+        matches!(self.health(addr, |health| health.standing), Standing::Unjoined | Standing::Removed)
+    }
+
+    pub(super) fn is_connected_to_member(&self) -> bool {
+        let is_member = |node: &Node| lock(&node.health).standing == Standing::Member;
+        lock(&self.nodes).values().any(|node| node.connection().is_some() && is_member(node))
+    }
+
+    /// Makes the next request to `addr` connect again, because the node there is not a member. Behind a load balancer,
+    /// or a name with several records, a new connection may reach one.
+    pub(super) fn redial(&self, addr: &str) {
+        if self.node(addr).discard_connection() {
+            self.names.prefer_next_record(addr);
+        }
+    }
+
+    /// Records it if this error says that the node was removed. An older release does not announce that.
+    pub(super) fn note_removal(&self, addr: &str, error: &Error) {
+        if error.code == ErrorCode::Removed {
+            self.health(addr, |health| health.standing = Standing::Removed);
+        }
+    }
+
+    /// Notes that the node has answered a request with this error.
+    pub(super) fn rejected(&self, addr: &str, error: &Error) {
+        self.note_removal(addr, error);
+        let is_member = self.health(addr, |health| health.standing == Standing::Member);
+        if !is_member && matches!(error.code, ErrorCode::Removed | ErrorCode::NoLeader) {
+            self.redial(addr);
+        }
     }
 
     pub(super) fn pick(&self) -> String {
@@ -165,7 +200,8 @@ impl Cluster {
 
     /// Returns the address to ask while no leader is known.
     fn next(&self) -> Option<&String> {
-        self.addrs.get(self.next.load(Ordering::Relaxed) % self.addrs.len().max(1))
+        let configured = &self.members.configured;
+        configured.get(self.next.load(Ordering::Relaxed) % configured.len().max(1))
     }
 
     /// Switches from the unusable node at `addr` to the next in the list, unless another request already has.
@@ -181,7 +217,7 @@ impl Cluster {
             None => {}
         }
         // Skip nodes that are stuck or down. If all of them are, stop at an arbitrary one.
-        for _ in &self.addrs {
+        for _ in &self.members.configured {
             if leader.is_some() || !self.next().is_some_and(|at| self.health(at, |it| it.is_stuck() || it.is_down())) {
                 break;
             }
@@ -285,8 +321,8 @@ impl Cluster {
         // Leader addresses come from the network. Cap how many are kept, so that the cluster cannot exhaust this
         // client's memory.
         let mut nodes = lock(&self.nodes);
-        if nodes.len() > self.addrs.len().saturating_add(64) {
-            nodes.retain(|addr, _| addr == leader || self.addrs.contains(addr));
+        if nodes.len() > self.members.configured.len().saturating_add(64) {
+            nodes.retain(|addr, _| addr == leader || self.members.configured.contains(addr));
         }
         true
     }

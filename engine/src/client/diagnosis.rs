@@ -1,4 +1,4 @@
-//! Decides whether a node that is slow to reply is working, from the statuses of all members.
+//! Decides from the replies to probes whether a node is a member, and whether one that is slow to reply is working.
 //! It has no I/O and no clock.
 //!
 //! Resending a request adds load, and a resent command can no longer fail with a known outcome
@@ -11,7 +11,74 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::timing::{Timing, LAG_TIMEOUT, STALL_TIMEOUT};
-use crate::status::Status;
+use crate::request::Reply;
+use crate::status::{Role, Status};
+use crate::transport::MembersWire;
+
+/// Whether the node at the other end of a connection belongs to a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Standing {
+    #[default]
+    Unknown,
+    Member,
+    Unjoined,
+    Removed,
+}
+
+impl Standing {
+    pub(super) fn announced_in(list: &MembersWire) -> Self {
+        if list.removed {
+            Standing::Removed
+        } else if list.cluster.is_empty() {
+            Standing::Unjoined
+        } else {
+            Standing::Member
+        }
+    }
+}
+
+/// A node's reply to a probe. A removed node replies with an error instead.
+pub(super) struct Finding {
+    pub(super) reply: Reply,
+    /// `None` if this release cannot decode the reply.
+    pub(super) status: Option<Status>,
+}
+
+impl Finding {
+    pub(super) fn new(reply: Reply) -> Self {
+        let status = match &reply {
+            Reply::Text(text) => serde_json::from_str(text).ok(),
+            _ => None,
+        };
+        Finding { reply, status }
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        match self.status.as_ref().map(|status| &status.role) {
+            Some(Role::Waiting) => Standing::Unjoined,
+            _ => Standing::Member,
+        }
+    }
+
+    pub(super) fn is_member(&self) -> bool {
+        self.standing() == Standing::Member
+    }
+
+    /// Returns the address of the node's leader.
+    pub(super) fn leader(&self) -> Option<&str> {
+        let status = self.status.as_ref()?;
+        let leader = status.leader_id?;
+        if leader == status.node_id {
+            return Some(&status.addr);
+        }
+        status.peers.get(&leader).map(|peer| peer.addr.as_str())
+    }
+
+    /// Whether the node has a leader that is not at `addr`, so that it can serve requests without that address.
+    pub(super) fn has_leader_other_than(&self, addr: &str) -> bool {
+        self.leader().is_some_and(|leader| leader != addr)
+    }
+}
 
 /// How a node serves one kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

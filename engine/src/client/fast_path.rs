@@ -13,7 +13,7 @@ use super::cluster::{Cluster, Route};
 use super::deadlines::for_the_node;
 use super::group_start::GroupStart;
 use super::pacer::InFlight;
-use super::request::{RequestContext, Unfinished};
+use super::request::{RequestContext, StatusSource, Unfinished};
 use super::session_window::CommandSlot;
 use super::timing::{Timing, FAST_PATH_MIN_TIMEOUT};
 use crate::request::{Completion, Request, Token};
@@ -44,6 +44,7 @@ impl FastCall {
             timeout,
             accepted,
             group_start,
+            status_source: StatusSource::Configured,
             first: Some(FirstSending { route, slot, sent, answer, in_flight }),
         }
     }

@@ -15,7 +15,7 @@ use super::deadlines::timeout_of;
 use super::fast_path::FastPath;
 use super::group_start::GroupStart;
 use super::repeat::Repeater;
-use super::request::{command_in_session, see_through, RequestContext, Unfinished};
+use super::request::{command_in_session, see_through, RequestContext, StatusSource, Unfinished};
 use super::search::note_pause;
 use super::shortcut::Guide;
 use crate::error::{Error, ErrorCode, Result};
@@ -57,6 +57,7 @@ pub(super) enum Input {
         kind: ProposalKind,
         timeout: Timeout,
     },
+    MemberStatus(Token, Timeout),
     /// Cancels a request whose caller has stopped waiting.
     Withdraw(Token),
     Transfer(Token, Transfer, Timeout),
@@ -172,6 +173,7 @@ impl MainTask {
                         self.refuse(token, &Request::Propose(data));
                     }
                 }
+                Input::MemberStatus(token, _) => self.refuse(token, &Request::Status),
                 Input::Transfer(token, ..) => self.refuse(token, &Request::Snapshot),
                 Input::Withdraw(_) | Input::Repeat(_) => {}
             }
@@ -204,7 +206,8 @@ impl MainTask {
                 request => request,
             };
             let timeout = timeout_of(&request, timeout, client.context.default_timeout);
-            let new = Unfinished { token, request, timeout, accepted, group_start, first: None };
+            let status_source = StatusSource::Configured;
+            let new = Unfinished { token, request, timeout, accepted, group_start, status_source, first: None };
             let new = match client.under_way.contains_key(&token) {
                 true => Some(new),
                 false => client.fast_path.send(&client.context, route.as_ref(), new),
@@ -224,6 +227,15 @@ impl MainTask {
                         ask(self, token, request(group, data), timeout, group_start.clone());
                     }
                 }
+                Input::MemberStatus(token, timeout) => self.begin_task(Unfinished {
+                    token,
+                    request: Request::Status,
+                    timeout: timeout_of(&Request::Status, timeout, self.context.default_timeout),
+                    accepted,
+                    group_start: GroupStart::default(),
+                    status_source: StatusSource::AnyMember,
+                    first: None,
+                }),
                 Input::Withdraw(token) => self.withdraw(token),
                 Input::Transfer(token, transfer, timeout) => self.begin_transfer(token, transfer, timeout),
                 Input::Repeat(repeater) => {

@@ -5,12 +5,16 @@ use std::sync::{Arc, OnceLock};
 use tokio::io::{copy_bidirectional, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::tests::{answering, applied, options, propose, status_of_leader, Asker, Line, Scripted};
+use super::attempts::{attempts, ClientCall, Progress};
+use super::tests::{
+    answering, applied, dead, options, propose, scripted, scripted_at, soon, status_of_leader, Asker, Line, Scripted,
+};
 use super::*;
-use crate::request::Request;
+use crate::request::{MemberChange, Request};
 use crate::sys::locks::lock;
 use crate::transport::tests::run as in_runtime;
 use crate::transport::MembersWire;
+use crate::Uid;
 
 pub(super) const LONG: Timeout = Timeout::After(Duration::from_secs(3600));
 
@@ -78,6 +82,117 @@ fn a_client_goes_on_to_members_that_it_was_never_told_of() {
             assert_eq!(asker.ask(Request::Read, LONG).await, applied(2).unwrap(), "{end}");
             assert_eq!(asker.ask(propose(), LONG).await, applied(2).unwrap(), "{end}");
         }
+    });
+}
+
+/// Makes a node announce these members of the cluster.
+fn announce(node: &Scripted, addrs: &[&str], removed: bool) {
+    let (addrs, cluster) = (addrs.iter().map(|addr| (*addr).to_owned()).collect(), Uid(1).to_bytes());
+    node.transport.set_members(MembersWire { addrs, cluster, removed, ..MembersWire::default() });
+}
+
+/// Starts a removed node, whose requests end with this outcome.
+async fn removed_node(committed: Committed) -> Scripted {
+    scripted(vec![Some(Err(Error::new(ErrorCode::Removed, committed, "join again")))]).await
+}
+
+#[test]
+fn all_requests_leave_a_removed_node_and_share_their_probes() {
+    in_runtime(async {
+        let (removed, member) = (removed_node(Committed::No).await, node(|_| applied(2)).await);
+        announce(&removed, &[&member.addr], true);
+        announce(&member, &[&member.addr], false);
+        let mut asker = Asker::of(&[&removed.addr], options());
+        (0..200).for_each(|token| asker.client.submit(token, Request::Read, LONG).unwrap());
+        for _ in 0..200 {
+            assert_eq!(Some(asker.done.recv().await.unwrap().result), applied(2));
+        }
+        assert!(asked(&member, &Request::Status) < 100);
+    });
+}
+
+#[test]
+fn a_removed_node_is_an_error_only_if_no_member_is_left() {
+    in_runtime(async {
+        let (first, second) = (removed_node(Committed::No).await, removed_node(Committed::No).await);
+        announce(&first, &[&second.addr], true);
+        announce(&second, &[&second.addr], true);
+        let error = Asker::of(&[&first.addr], options()).ask(Request::Read, Timeout::None).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::Removed, "{error}");
+
+        announce(&first, &[&second.addr, &dead().await], true);
+        let mut asker = Asker::of(&[&first.addr], options());
+        // On a busy machine, the deadline may pass before the first reply.
+        loop {
+            let error = asker.ask(Request::Read, soon()).await.unwrap_err();
+            assert!(error.retryable(), "{error}");
+            if error.message.contains("no remaining member has replied") {
+                return;
+            }
+        }
+    });
+}
+
+#[test]
+fn s15_only_a_change_of_members_is_resent_after_its_node_was_removed() {
+    in_runtime(async {
+        for (committed, code) in
+            [(Committed::Unknown, ErrorCode::ConnectionFailed), (Committed::Yes, ErrorCode::ResultLost)]
+        {
+            let (removed, member) = (removed_node(committed).await, node(|_| applied(2)).await);
+            let asker = || Asker::of(&[&removed.addr, &member.addr], options());
+            let change = Request::ChangeMembers(vec![MemberChange::Remove { id: 1 }]);
+            assert_eq!(Some(asker().ask(change, LONG).await), applied(2));
+
+            let error = asker().ask(propose(), LONG).await.unwrap_err();
+            assert_eq!((error.code, error.committed), (code, committed), "{error}");
+            assert_eq!(asked(&member, &propose()), 0);
+        }
+    });
+}
+
+#[test]
+fn an_idle_client_connects_to_another_member_only_when_it_has_none() {
+    in_runtime(async {
+        for is_killed in [false, true] {
+            let (first, second) = (scripted(vec![applied(1)]).await, scripted(vec![applied(2)]).await);
+            announce(&first, &[&first.addr, &second.addr], false);
+            announce(&second, &[&second.addr, &dead().await], false);
+            let mut asker = Asker::of(&[&first.addr], options());
+            asker.ask(Request::Read, LONG).await.unwrap();
+            let has_asked_second = || asker.client.known_addrs().len() == 3;
+            sleep(timing::CONTACT_INTERVAL_MIN).await;
+            assert!(!has_asked_second() || !lock(&second.asked).is_empty(), "only a slow reply starts a search");
+
+            if is_killed {
+                first.transport.shutdown().await;
+            } else {
+                announce(&first, &[&second.addr], true);
+            }
+            while !has_asked_second() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+    });
+}
+
+/// Linux routes all of 127.0.0.0/8 to the loopback interface.
+#[cfg(target_os = "linux")]
+#[test]
+fn each_record_of_a_name_gets_a_turn_until_one_leads_to_a_member() {
+    in_runtime(async {
+        let unjoined = || vec![Some(Err(Error::not_done(ErrorCode::NoLeader, "not joined")))];
+        let first = scripted(unjoined()).await;
+        let (_, port) = first.addr.rsplit_once(':').unwrap();
+        let _second = scripted_at(&format!("127.0.0.2:{port}"), unjoined(), None).await;
+        let _member = scripted_at(&format!("127.0.0.3:{port}"), vec![applied(3)], None).await;
+
+        let names = HostNames::default();
+        names.preset("nodes", &[1, 2, 3].map(|last| [127, 0, 0, last].into()));
+        let members = Arc::new(Members::new(vec![format!("nodes:{port}")]));
+        let cluster = Arc::new(Cluster::new(members, names, None, ClientLink::new(mpsc::unbounded_channel().0)));
+        let call = ClientCall::CountsEachTime(&Request::Read);
+        assert_eq!(Some(attempts(&cluster, &call, None, &Progress::default(), None).await), applied(3));
     });
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::diagnosis::{Announced, Diagnosis, History};
-use super::timing::{AVOID_PERIOD, DIAL_TIMEOUTS};
+use super::diagnosis::{Announced, Diagnosis, Finding, History, Standing};
+use super::timing::{AVOID_PERIOD, DIAL_TIMEOUTS, REDIAL_INTERVAL};
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
 use crate::transport::connection::connect::connect;
@@ -22,6 +22,10 @@ use crate::transport::Unreachable;
 pub(super) struct Health {
     /// The time and cause of the last failed connection attempt. All requests that waited for it share the result.
     failed: Option<(Instant, Unreachable)>,
+    /// What the latest connection has shown. The next one may reach another node at the same address.
+    pub(super) standing: Standing,
+    /// When the client last dropped a connection because it led to no member.
+    redialled_at: Option<Instant>,
     /// When the node last failed to reply to a request.
     pub(super) stuck: Option<Instant>,
     /// Whether it has announced that its state machine is paused (S30, snapshot pauses).
@@ -50,6 +54,12 @@ impl Health {
     pub(super) fn is_down(&self) -> bool {
         self.failed.as_ref().is_some_and(|(since, _)| since.elapsed() < AVOID_PERIOD)
     }
+
+    /// Whether the node was removed, or another cluster has taken its address.
+    pub(super) fn has_left(&self) -> bool {
+        let is_foreign = self.failed.as_ref().is_some_and(|(_, why)| why.code == ErrorCode::ClusterMismatch);
+        is_foreign || self.standing == Standing::Removed
+    }
 }
 
 /// The results of the checks on a node that was slow to reply.
@@ -59,11 +69,15 @@ pub(super) struct Checks {
     pub(super) latest: Option<(Instant, Diagnosis)>,
 }
 
+pub(super) type ProbeResult = Result<Arc<Finding>>;
+
 /// One address. The first request that needs it connects, and the others wait.
 #[derive(Default)]
 pub(super) struct Node {
     channel: tokio::sync::Mutex<Option<(u64, ClientConnection)>>,
     pub(super) health: Mutex<Health>,
+    /// Held during a probe. Stores when the last one ended, and its result.
+    pub(super) latest_probe: tokio::sync::Mutex<Option<(Instant, ProbeResult)>>,
     /// Held during a check.
     pub(super) checks: tokio::sync::Mutex<Checks>,
 }
@@ -78,6 +92,19 @@ impl Node {
     /// Drops a connection that has failed. The next one resolves the host name again.
     pub(super) async fn disconnect(&self, number: u64) {
         self.channel.lock().await.take_if(|(present, _)| *present == number);
+    }
+
+    /// Drops a working connection, unless the previous one was dropped just now. Requests in flight keep it open.
+    /// Returns whether it was dropped.
+    pub(super) fn discard_connection(&self) -> bool {
+        let Ok(mut channel) = self.channel.try_lock() else { return false };
+        let mut health = lock(&self.health);
+        let is_due = health.redialled_at.is_none_or(|at| at.elapsed() >= REDIAL_INTERVAL);
+        if !is_due || channel.take().is_none() {
+            return false;
+        }
+        health.redialled_at = Some(Instant::now());
+        true
     }
 
     pub(super) async fn connected(
@@ -96,8 +123,12 @@ impl Node {
         if let Some((_, why)) = lock(&self.health).failed.as_ref().filter(|(when, _)| *when >= begun) {
             return Err(unreachable_node(why.clone()));
         }
+        lock(&self.health).standing = Standing::Unknown;
         let made = match connect(&addr, &names, DIAL_TIMEOUTS, dialling(tls.as_ref()).await).await {
-            Ok(made) => ClientConnection::open(made, &addr, DIAL_TIMEOUTS.connect, client).await,
+            Ok(made) => {
+                let opened = ClientConnection::open(made, &addr, DIAL_TIMEOUTS.connect, client).await;
+                opened.inspect_err(|_| names.prefer_next_record(&addr))
+            }
             Err(why) => Err(why),
         };
         match made {

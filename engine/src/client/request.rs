@@ -7,10 +7,11 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, Instant};
 
-use super::attempts::{attempts, ClientCall, FirstSending, Progress};
+use super::attempts::{attempts, was_removed, ClientCall, FirstSending, Progress};
 use super::cluster::{needs_leader, Cluster};
 use super::deadlines::timed_out;
 use super::group_start::GroupStart;
+use super::prober::any_member;
 use super::search::outage;
 use super::session::Session;
 use super::session_window::{CommandSlot, WINDOW};
@@ -20,6 +21,14 @@ use crate::request::{Attempt, Group, InSession, Reply, Request, Token};
 use crate::transport::connection::jitter::jitter;
 use crate::transport::rpc::client::changes_nothing;
 
+/// Which nodes may answer a status request.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum StatusSource {
+    /// The current node, or one at a configured address, because the caller may be monitoring it.
+    Configured,
+    AnyMember,
+}
+
 /// A request for which a task is needed.
 pub(super) struct Unfinished {
     pub(super) token: Token,
@@ -27,6 +36,7 @@ pub(super) struct Unfinished {
     pub(super) timeout: Option<Duration>,
     pub(super) accepted: Instant,
     pub(super) group_start: GroupStart,
+    pub(super) status_source: StatusSource,
     /// `None`: the request was not sent yet.
     pub(super) first: Option<FirstSending>,
 }
@@ -72,7 +82,7 @@ async fn outcome_of(
     closing: &mut watch::Receiver<bool>,
     withdrawn: oneshot::Receiver<()>,
 ) -> Result<Reply> {
-    let Unfinished { token, request, timeout, accepted, group_start, first } = unfinished;
+    let Unfinished { token, request, timeout, accepted, group_start, status_source, first } = unfinished;
     let request = &request;
     // A deadline too far away to be represented counts as none.
     let deadline = timeout.and_then(|t| accepted.checked_add(t));
@@ -87,6 +97,9 @@ async fn outcome_of(
         match request {
             Request::ProposeInSession(_, data) => {
                 in_session(context, token, slot, (request.group(), data), deadline, &progress, first).await
+            }
+            Request::Status if status_source == StatusSource::AnyMember => {
+                Box::pin(member_status(&context.cluster, deadline, &progress)).await
             }
             Request::ReserveId { .. } => {
                 attempts(&context.cluster, &ClientCall::Harmless(request), deadline, &progress, first).await
@@ -125,6 +138,21 @@ async fn outcome_of(
             Err(never_sent(&context.cluster, &context.session, &progress, accepted, after))
         }
         _ => Err(overdue(&context.cluster, &progress, committed, request, after)),
+    }
+}
+
+/// Returns the status of the current node if that is a member, or else that of any other member.
+async fn member_status(cluster: &Arc<Cluster>, deadline: Option<Instant>, progress: &Progress) -> Result<Reply> {
+    loop {
+        if let Some(found) = any_member(cluster, cluster.pick(), &[]).await {
+            return Ok(found.finding.reply.clone());
+        }
+        // The usual attempts wait for a slow node, or report why none replies.
+        match attempts(cluster, &ClientCall::CountsEachTime(&Request::Status), deadline, progress, None).await {
+            Err(error) if was_removed(&error) && cluster.has_other_member("", &Request::Read) => {}
+            result => return result,
+        }
+        sleep(jitter(RETRY_BACKOFF_MAX)).await;
     }
 }
 
@@ -211,24 +239,28 @@ fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request
         // Any node can answer a status request, so a missing leader is not the cause.
         Some(last) if *request == Request::Status => Error::not_done(
             ErrorCode::ConnectionFailed,
-            format!("no node responded within {after:?} at {}: {}", cluster.addrs.join(", "), last.message),
+            format!(
+                "no node responded within {after:?} at {}: {}",
+                cluster.members.configured.join(", "),
+                last.message
+            ),
         ),
         Some(last) if request.is_stale_query() => Error::not_done(
             ErrorCode::NoLeader,
             format!(
                 "no member served the stale read within {after:?} at {}: {}",
-                cluster.addrs.join(", "),
+                cluster.members.configured.join(", "),
                 last.message
             ),
         ),
         Some(last) => Error::not_done(
             ErrorCode::NoLeader,
-            format!("no leader found within {after:?} at {}: {}", cluster.addrs.join(", "), last.message),
+            format!("no leader found within {after:?} at {}: {}", cluster.members.configured.join(", "), last.message),
         )
         .with_leader(last.leader),
         None => Error::not_done(
             ErrorCode::NoLeader,
-            format!("no node was reachable within {after:?} at {}", cluster.addrs.join(", ")),
+            format!("no node was reachable within {after:?} at {}", cluster.members.configured.join(", ")),
         ),
     }
 }
@@ -237,7 +269,7 @@ fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request
 fn without_leader(context: &RequestContext, request: &Request, progress: &Progress) -> Error {
     let mut text = format!(
         "the cluster at {} has had no leader for leader_timeout={:?}; start a majority of its nodes",
-        context.cluster.addrs.join(", "),
+        context.cluster.members.configured.join(", "),
         context.leader_timeout.unwrap_or_default()
     );
     if let Some(last) = progress.last().filter(|last| last.code == ErrorCode::ConnectionFailed) {

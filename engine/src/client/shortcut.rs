@@ -10,26 +10,33 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::search::{answers, search_again};
+use super::contact::keep_contact;
+use super::prober::member_at;
+use super::search::search_again;
 use super::timing::{SHORTCUT_BACKOFF_MAX, SHORTCUT_BACKOFF_MIN, SHORTCUT_JITTER};
 use crate::address;
 use crate::sys::locks::lock;
 use crate::transport::connection::jitter::jitter;
 use crate::transport::MembersWire;
 
-/// The client's latest information about the leader, and the task that maintains the shortcut to it.
+/// The client's latest information about the leader, and the tasks that keep connections to it and to some member.
 #[derive(Default)]
 pub(super) struct Guide {
     term: u64,
     leader: Option<String>,
     task: Option<AbortHandle>,
+    contact: Option<AbortHandle>,
 }
 
 impl Guide {
-    /// Records the member addresses and the leader reported by the node `from`.
+    /// Records the leader reported by the node `from`.
     pub(super) fn told(&mut self, cluster: &Arc<Cluster>, from: String, members: MembersWire) {
-        let MembersWire { addrs, term, leads, leader, .. } = members;
-        cluster.learn(addrs.into_iter().filter(|addr| address::dialable("addrs", addr, false).is_ok()).collect());
+        // The peers of a node that has not joined may belong to any cluster, and connecting would bind the client to it.
+        if self.contact.is_none() && !members.cluster.is_empty() {
+            self.contact = Some(tokio::spawn(keep_contact(Arc::clone(cluster))).abort_handle());
+        }
+
+        let MembersWire { term, leads, leader, .. } = members;
         let newer = term > self.term;
         let leader = if leads { from } else { leader };
         let known = address::dialable("leader", &leader, false).is_ok();
@@ -55,7 +62,7 @@ impl Guide {
 
 impl Drop for Guide {
     fn drop(&mut self) {
-        self.task.iter().for_each(AbortHandle::abort);
+        self.task.iter().chain(&self.contact).for_each(AbortHandle::abort);
     }
 }
 
@@ -69,7 +76,7 @@ async fn keep(cluster: Arc<Cluster>, leader: String) {
     }
     let mut backoff = SHORTCUT_BACKOFF_MIN;
     loop {
-        if answers(&cluster, &leader).await {
+        if member_at(&cluster, &leader).await.is_some() {
             // A node of an older version has no stream of calls.
             let Some(route) = cluster.route_to(leader.clone()) else { return };
             *lock(&cluster.shortcut.route) = Some(route);

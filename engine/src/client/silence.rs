@@ -13,9 +13,9 @@ use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::node::Node;
-use super::search::{asked_who_leads, first};
-use crate::error::{Error, ErrorCode, Result};
-use crate::request::{Reply, Request};
+use super::prober::{find_member, probe};
+use crate::error::{Error, ErrorCode};
+use crate::request::Request;
 use crate::sys::locks::lock;
 use crate::transport::rpc::client::{ask, Sent};
 
@@ -67,19 +67,15 @@ async fn monitor(cluster: Arc<Cluster>, node: Arc<Node>, addr: String, verdict: 
 
 /// Waits until the node replies to a status request, even with an error.
 async fn replies(cluster: &Cluster, addr: &str) {
-    let shared = async {
-        let (_, connection) = cluster.channel(addr).await?;
-        connection.ask(addr, &Request::Status, None, &Sent::default()).await
-    };
     // On the shared connection, the probe may be queued behind large commands.
     let dedicated = async {
         sleep(cluster.timing().silence_timeout() / 3).await;
         ask(addr, cluster.connect_apart(addr).await?, &Request::Status, None, &Sent::default()).await
     };
-    let is_reply = |result: Result<Reply>| !result.is_err_and(|error| error.code == ErrorCode::ConnectionFailed);
+    let is_reply = |error: Option<Error>| error.is_none_or(|error| error.code != ErrorCode::ConnectionFailed);
     tokio::select! {
-        true = async { is_reply(shared.await) } => {}
-        true = async { is_reply(dedicated.await) } => {}
+        true = async { is_reply(probe(cluster, addr).await.err()) } => {}
+        true = async { is_reply(dedicated.await.err()) } => {}
         else => pending().await,
     }
 }
@@ -89,11 +85,7 @@ async fn replaced_after_silence(cluster: &Cluster, addr: &str) {
     sleep(cluster.timing().silence_timeout()).await;
     loop {
         let others = cluster.others(addr, &Request::Read);
-        let asked = others.iter().map(|other| async move {
-            let leader = asked_who_leads(cluster, other).await??;
-            (leader != addr).then_some(())
-        });
-        if first(asked).await.is_some() {
+        if find_member(cluster, others, |_, finding| finding.has_leader_other_than(addr)).await.is_some() {
             return;
         }
         sleep(cluster.timing().search_interval() / 2).await;

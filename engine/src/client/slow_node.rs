@@ -10,9 +10,10 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::{needs_machine, Cluster};
 use super::diagnosis::{Condition, Diagnosis, Observation, Report};
-use super::search::{first, longer, passed_over, search_until_moved, status_of, Reason};
+use super::prober::{first, probe};
+use super::search::{longer, passed_over, search_until_moved, Reason};
 use super::timing::{CHECK_TIMEOUT, SEARCH_INTERVAL_MAX};
-use crate::request::{Reply, Request};
+use crate::request::Request;
 use crate::status::Status;
 use crate::sys::locks::lock;
 use crate::transport::rpc::client::changes_nothing;
@@ -151,8 +152,7 @@ async fn statuses_of(cluster: &Cluster, addrs: &[String], round_trip: Duration) 
     let replied = &Notify::new();
     let arrived = &Mutex::new(Vec::new());
     let asked = addrs.iter().map(|addr| async move {
-        let Reply::Text(text) = status_of(cluster, addr).await? else { return None };
-        let status = serde_json::from_str(&text).ok()?;
+        let status = probe(cluster, addr).await.ok()?.status.clone()?;
         lock(arrived).push((addr.clone(), status));
         replied.notify_one();
         // `first` then waits for the other nodes too.

@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::Cluster;
+use super::diagnosis::Finding;
 use super::node::Health;
-use super::search::{answers, asked_who_leads, first};
+use super::prober::{find_member, member_at};
 use super::timing::{EARLY_HEDGE_INTERVAL, HEDGE_DELAY, REBALANCE_INTERVAL};
 use crate::request::{Reply, Request};
 use crate::transport::rpc::client::Sent;
@@ -72,12 +73,12 @@ fn claim_copy(health: &mut Health, since: Instant, delay: Duration, now: Instant
 
 /// Returns a member that is not blocked, and reports a leader other than `addr`.
 async fn alternative_to_follower(cluster: &Cluster, addr: &str) -> Option<String> {
-    let asked = cluster.others(addr, &Request::Read).into_iter().map(|other| async move {
-        let leader = asked_who_leads(cluster, &other).await??;
-        let is_blocked = cluster.health(&other, |health| health.announced.is_blocked) == Some(true);
-        (leader != addr && !is_blocked).then_some(other)
-    });
-    first(asked).await
+    let is_suitable = |other: &str, finding: &Finding| {
+        let is_blocked = cluster.health(other, |health| health.announced.is_blocked) == Some(true);
+        finding.has_leader_other_than(addr) && !is_blocked
+    };
+    let found = find_member(cluster, cluster.others(addr, &Request::Read), is_suitable).await?;
+    Some(found.addr)
 }
 
 /// Sends later queries to a random member, because the node at `addr` is overloaded. That node is a
@@ -95,12 +96,11 @@ pub(super) fn rebalance(cluster: &Arc<Cluster>, addr: &str) {
     }
 
     let random = RandomState::new();
-    let members = cluster.others("", &Request::Read);
-    let chosen = members.into_iter().min_by_key(|member| random.hash_one(member));
+    let chosen = cluster.members.all().into_iter().min_by_key(|member| random.hash_one(member));
     let Some(other) = chosen.filter(|chosen| chosen != addr) else { return };
     let (cluster, addr) = (Arc::clone(cluster), addr.to_owned());
     tokio::spawn(async move {
-        if answers(&cluster, &other).await && cluster.pick() == addr {
+        if member_at(&cluster, &other).await.is_some() && cluster.pick() == addr {
             cluster.follow(&addr, &other);
         }
     });

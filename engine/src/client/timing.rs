@@ -41,6 +41,11 @@ pub(super) const SHORTCUT_JITTER: Duration = Duration::from_millis(200);
 /// The backoff before retrying a leader that failed to reply.
 pub(super) const SHORTCUT_BACKOFF_MIN: Duration = Duration::from_secs(2);
 pub(super) const SHORTCUT_BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// The interval between checks that a member is connected. It doubles while none can be reached.
+pub(super) const CONTACT_INTERVAL_MIN: Duration = Duration::from_secs(1);
+pub(super) const CONTACT_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The minimum interval between replacements of a connection that leads to no member.
+pub(super) const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to keep opening a session after the last waiting command has given up. Otherwise a
 /// series of commands with short deadlines would each start over.
 pub(super) const SESSION_OPEN_GRACE: Duration = Duration::from_secs(2);

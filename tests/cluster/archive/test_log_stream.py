@@ -13,7 +13,6 @@ from raftify_ffi import (
     InvalidArgument,
     InvalidConfig,
     Raft,
-    RaftError,
     RaftServiceClient,
     Replicated,
     command,
@@ -78,9 +77,8 @@ async def test_a_member_that_is_cut_off_does_not_look_idle(raft_cluster: RaftClu
         first_index = max([(await read_log(one, 0)).first_index for one in (alone, client)])
         with cluster.partition([cut_off], others):
             await cluster.propose(b"unseen")
-            with pytest.raises(RaftError):
-                await read_to_end(alone, first_index)
-            assert commands(await read_to_end(client, first_index)) == [b"unseen"]
+            for one in (alone, client):
+                assert commands(await read_to_end(one, first_index)) == [b"unseen"]
 
 
 async def test_the_log_is_kept_only_while_a_stream_needs_it(tmp_path: Path) -> None:

@@ -101,6 +101,11 @@ async def test_a_node_that_has_not_joined_does_not_serve_its_empty_state(tmp_pat
         await cluster.call(Tally.add)
         (addr,) = free_addrs(1)
         async with Raft.build(4, addr, Tally(), quick_config(tmp_path), {4: addr, **cluster.addrs}):
+            for url in (stale_url(addr), stale_url(addr, cluster.addrs[1])):
+                async with RaftServiceClient.connect(url) as client:
+                    assert await client.call(Tally.total) == 1
+
+            await cluster[1].stop()
             async with RaftServiceClient.connect(stale_url(addr)) as client:
                 await client.status()
                 await times_out(
@@ -109,8 +114,6 @@ async def test_a_node_that_has_not_joined_does_not_serve_its_empty_state(tmp_pat
                     "has not joined a cluster",
                     first=1.0,
                 )
-            async with RaftServiceClient.connect(stale_url(addr, cluster.addrs[1])) as client:
-                assert await client.call(Tally.total) == 1
 
 
 async def test_the_kit_can_be_read_without_a_majority(tmp_path: Path) -> None:

@@ -227,14 +227,18 @@ async def test_a_repair_heals_a_canary_without_a_restart(tmp_path: Path, load: L
 
 
 @pytest.mark.deep
-async def test_the_cli_explains_a_canary_and_can_keep_its_state(tmp_path: Path, load: Load) -> None:
+async def test_the_cli_explains_a_canary_and_can_keep_its_state(
+    tmp_path: Path, load: Load, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "raftify")
     async with started(load, tmp_path) as cluster:
         await cluster.upgrade(load(PROGRAM, HIDDEN))
         await cluster.transfer(cluster[2])
         await cluster.bill_until_held_back()
         async with RaftServiceClient.connect(cluster.addrs[1]) as client:
-            with pytest.raises(NotLeader, match="state is invalid"):
-                await client.backup(tmp_path / "backup")
+            await client.backup(tmp_path / "backup")
+        (sent,) = await until(lambda: [record for record in caplog.records if "sent a backup" in record.getMessage()])
+        assert vars(sent)["node_id"] in (2, 3), "a canary must not provide a backup"
 
         cli = partial(asyncio.to_thread, raftify_cli, tmp_path)
         verified = await cli("verify", cluster.addrs[2], f"--timeout={TIMEOUT}")

@@ -26,7 +26,7 @@ const NEW_REFUSAL: Duration = Duration::from_secs(1);
 /// The address at which a host and port last accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LastReached {
-    addr: SocketAddr,
+    pub(super) addr: SocketAddr,
     /// When it first refused one after that.
     refused_at: Option<Instant>,
 }

@@ -34,6 +34,8 @@ struct Name {
     under_way: Option<watch::Receiver<Outcome>>,
     /// The address that last accepted a connection, by port.
     reached: HashMap<u16, LastReached>,
+    /// The address that last led to a node that was of no use, by port.
+    passed_over: HashMap<u16, SocketAddr>,
 }
 
 /// The host names that one node or one client dials, with the addresses that were found.
@@ -87,6 +89,11 @@ impl HostNames {
     ) -> Result<TcpStream, Unreachable> {
         found.iter_mut().for_each(|addr| addr.set_port(port));
         let before = lock(&self.cache).get(host).and_then(|name| name.reached.get(&port).copied());
+        let passed_over = lock(&self.cache).get(host).and_then(|name| name.passed_over.get(&port).copied());
+        if let Some(passed_over) = passed_over {
+            // Name servers may shuffle the records, but each must get its turn.
+            found.sort_by_key(|addr| (*addr <= passed_over, *addr));
+        }
         let mut last = before;
         let result = dial_any(found, &mut last, patience, open_tcp).await;
         // An attempt that has learned nothing must not overwrite what a concurrent one has.
@@ -94,6 +101,16 @@ impl HostNames {
             name.reached.insert(port, last);
         }
         result
+    }
+
+    /// Makes the next connection to `addr` start with another of its host's addresses than the last one did.
+    pub fn prefer_next_record(&self, addr: &str) {
+        let Some((host, port)) = self.target(addr).rsplit_once(':') else { return };
+        let mut names = lock(&self.cache);
+        let (Some(name), Ok(port)) = (names.get_mut(host), port.parse::<u16>()) else { return };
+        if let Some(last) = name.reached.remove(&port) {
+            name.passed_over.insert(port, last.addr);
+        }
     }
 
     /// Makes `host` resolve to these addresses for longer than a test runs.

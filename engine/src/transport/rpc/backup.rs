@@ -259,6 +259,8 @@ pub(super) fn unexpected_reply() -> Error {
 pub enum NoBackup {
     /// The local file cannot be written, so trying another node would not help.
     Here(Error),
+    /// The transfer has not begun, for example because the node is not in the client's cluster.
+    Unopened(Error),
     /// The node did not provide a backup.
     There(Error),
 }
@@ -347,7 +349,7 @@ pub async fn fetch<F: Future<Output = Error>>(
     let timeout_ms = limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
     let request = tokio_stream::once(Bytes::from(BackupAsk { timeout_ms, prefers_stream }.encode_to_vec()));
     let opened = Download::open(client, addr, channel, (BACKUP, "backups"), request, gone()).await;
-    let mut download = opened.map_err(NoBackup::There)?;
+    let mut download = opened.map_err(NoBackup::Unopened)?;
     loop {
         match download.next(&gone).await.map_err(NoBackup::There)? {
             Piece::Data(data) => {
