@@ -2629,6 +2629,33 @@ raftify_status raftify_client_status(struct raftify_client *client,
                                      struct raftify_error **error);
 
 /**
+ * Like raftify_client_status, but also asks the members that the client has discovered. Use it for questions
+ * about the cluster, because it keeps working after the nodes in `addrs` have been replaced.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: 0.8.0.
+ */
+raftify_status raftify_client_member_status(struct raftify_client *client,
+                                            uint64_t token,
+                                            int64_t timeout_ms,
+                                            struct raftify_error **error);
+
+/**
+ * Returns every address that the client may use, as a JSON array: those that it was created with, and then
+ * those of the members that it has discovered. It contacts no node.
+ *
+ * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
+ * len: optional; receives its length without the NUL.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: 0.8.0.
+ */
+raftify_status raftify_client_known_addrs(struct raftify_client *client,
+                                          char **out,
+                                          size_t *len,
+                                          struct raftify_error **error);
+
+/**
  * Like raftify_send_message, but delivers the Raft message to the first node that responds.
  *
  * message: an encoded eraftpb.Message of len bytes.

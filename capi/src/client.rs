@@ -13,7 +13,9 @@ use raftify_engine::{Result, Runtime};
 use crate::config::{copy, ConfigHandle, Settings};
 use crate::error::{left_behind, raftify_status, ErrorObject};
 use crate::panic::catch;
-use crate::pointer::{call, finish, free, hand_out, invalid, live, place, slice, text, timeout, token, Handle};
+use crate::pointer::{
+    call, finish, free, hand_out, hand_out_json, invalid, live, place, slice, text, timeout, token, Handle,
+};
 use crate::queue::QueueHandle;
 use crate::requests::{changes, query, row, transferee, MemberChange};
 use crate::runtime::{RuntimeHandle, JOIN};
@@ -521,6 +523,42 @@ pub unsafe extern "C" fn raftify_client_status(
 ) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
     unsafe { submit(client, token, timeout_ms, error, || Ok(Request::Status)) }
+}
+
+/// Like raftify_client_status, but also asks the members that the client has discovered. Use it for questions
+/// about the cluster, because it keeps working after the nodes in `addrs` have been replaced.
+///
+/// token, timeout_ms, error: as for raftify_client_propose.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+///   CLOSED, FORKED. Since: 0.8.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_client_member_status(
+    client: *mut ClientHandle,
+    token: u64,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    let begin = |client: &OpenClient| client.client.member_status(self::token(token)?, timeout(timeout_ms)?);
+    // SAFETY: each is NULL or as the preface of the header demands.
+    unsafe { call(client, error, begin) }
+}
+
+/// Returns every address that the client may use, as a JSON array: those that it was created with, and then
+/// those of the members that it has discovered. It contacts no node.
+///
+/// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
+/// len: optional; receives its length without the NUL.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: 0.8.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_client_known_addrs(
+    client: *mut ClientHandle,
+    out: *mut *mut c_char,
+    len: *mut usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { call(client, error, |client| hand_out_json(out, len, || Ok(client.client.known_addrs().into()))) }
 }
 
 /// Like raftify_send_message, but delivers the Raft message to the first node that responds.

@@ -108,6 +108,8 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_client_backup(c, 1, a, 1, -2, e);
         raftify_client_read_log(c, 1, 1, -2, e);
         raftify_client_status(c, 1, -2, e);
+        raftify_client_member_status(c, 1, -2, e);
+        raftify_client_known_addrs(c, null_mut(), null_mut(), e);
         raftify_client_withdraw(c, 1, e);
         raftify_repeat_new(c, d, 1, 0, 1, 1, null_mut(), e);
         raftify_repeat_latest(null(), null_mut(), null_mut(), 0, &mut size, e);
