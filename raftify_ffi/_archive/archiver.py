@@ -117,7 +117,7 @@ class Archiver:
 
     async def run(self) -> None:
         """Archives until `stop` is called. Raises only errors that a retry cannot fix. Cancelling it is safe."""
-        work = self._follow(), self.uploads.run(), self._keep_checking(), self._keep_bases(), self._keep_members()
+        work = self._follow(), self.uploads.run(), self._keep_checking(), self._keep_bases()
         ends = self._finish_at_stop(), self._finish_once() if self._once else self._keep_retention()
         tasks = [asyncio.ensure_future(one) for one in (*work, *ends)]
         try:
@@ -127,7 +127,7 @@ class Archiver:
             raft_log.info("stopped; the archive has everything up to index %d", self.archived_index)
         finally:
             await cancel_all(tasks)
-            await self._log.disconnect()
+            await self._log.close()
 
     async def _finish_at_stop(self) -> None:
         await self._stopping.wait()
@@ -196,11 +196,6 @@ class Archiver:
             checked_at = time.monotonic()
             if self._once and self.checks.losses > 1:
                 raise StorageError(f"{self._destination.name} keeps losing or truncating objects; use another one")
-
-    async def _keep_members(self) -> None:
-        while True:
-            has_learned = await self._log.learn_members()
-            await asyncio.sleep(self._idle_interval if has_learned else self._read_interval)
 
     # ---- bases and retention -----------------------------------------------------------------------------------------
 

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Literal
 
 from .._calls.caller import caller_of
 from .._client.client import RaftServiceClient
 from .._client.client_caller import ClientCaller
-from .._errors import HistoryLost, InvalidArgument, RaftError
+from .._errors import ClusterMismatch, HistoryLost, InvalidArgument
 from .._ffi.chunks import Chunk, read_chunks
 from .._ffi.client import NativeClient
-from .._model.status import Role
 from .._model.tls import TlsConfig
 
 
@@ -31,24 +29,24 @@ async def read_log(client: RaftServiceClient, first_index: int, timeout: float |
 
 
 class ClusterLog:
-    """Reads the committed log from any member. `addrs` names some members, and it learns the others."""
+    """Reads the committed log from any member. `addrs` names some members, and its client finds the others."""
 
     def __init__(self, addrs: Sequence[str], tls: TlsConfig | None) -> None:
-        self._given, self.addrs, self._tls = list(addrs), list(addrs), tls
-        self._client: RaftServiceClient | None = None
-        self._client_addrs: list[str] = []
+        self._tls = tls
+        #: The client for the log and the base backups. It is replaced only if the cluster is.
+        self.client = RaftServiceClient.connect(*addrs, tls=tls)
         #: Whether the member that answered last is known to have the log that is being archived.
         self.is_same_log = False
 
     async def read(self, first_index: int) -> Chunk:
-        """Like `read_log`. It connects when necessary, which resets `is_same_log`."""
-        if self._client is None or self._client_addrs != self.addrs:
-            await self.disconnect()
-            self._client, self._client_addrs = RaftServiceClient.connect(*self.addrs, tls=self._tls), self.addrs
+        """Like `read_log`. A new stream resets `is_same_log`."""
         try:
-            chunk = await read_log(self._client, first_index)
-        except Exception:
-            await self.disconnect()  # a client stays with one cluster, and a restored one may have replaced it
+            chunk = await read_log(self.client, first_index)
+        except ClusterMismatch:
+            # A client stays with one cluster, and a restored one may have replaced it.
+            old = self.client
+            self.client = RaftServiceClient.connect(*caller_of(old).known_addrs(), tls=self._tls)
+            await _close(old)
             raise
         self.is_same_log &= not chunk.is_from_new_stream
         return chunk
@@ -72,28 +70,8 @@ class ClusterLog:
         self.is_same_log = True
         return "same"
 
-    async def disconnect(self) -> None:
-        client, self._client = self._client, None
-        if client is not None:
-            await _close(client)
-
-    @asynccontextmanager
-    async def temporary_client(self) -> AsyncIterator[RaftServiceClient]:
-        client = RaftServiceClient.connect(*self.addrs, tls=self._tls)
-        try:
-            yield client
-        finally:
-            await _close(client)
-
-    async def learn_members(self) -> bool:
-        """Returns whether a member has replied."""
-        with suppress(RaftError):  # reading the log reports it
-            async with self.temporary_client() as client:
-                status = await client.status()
-            members = sorted([status.addr, *(peer.addr for peer in status.peers.values())])
-            self.addrs = list(dict.fromkeys([*self._given, *filter(None, members)]))
-            return status.role is not Role.WAITING
-        return False
+    async def close(self) -> None:
+        await _close(self.client)
 
 
 async def _close(client: RaftServiceClient) -> None:

@@ -21,7 +21,7 @@ async def check_activation(caller: Caller, version: int, timeout: Timeout, defau
     """Raises `ApplyError` if the activation is known to go wrong. Returns the remaining timeout."""
     begun = time.monotonic()
     limit = seconds(timeout, default)
-    status = await caller.status(limit)
+    status = await caller.cluster_status(limit)
 
     # Only a class on a release with this format makes the check. A byte-level store must not get the query.
     description = None

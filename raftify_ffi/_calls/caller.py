@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
@@ -61,6 +61,10 @@ class Caller(ABC):
         """If `addr` is this caller's own node, and it listens elsewhere, returns where this process reaches it."""
         return None
 
+    def known_addrs(self) -> tuple[str, ...]:
+        """Returns every address that a client may use: `addrs`, and those of the members that it has discovered."""
+        return self.addrs
+
     # ---- the transport -----------------------------------------------------------------------------------------------
 
     @property
@@ -84,18 +88,31 @@ class Caller(ABC):
     async def status(self, timeout: Timeout = DEFAULT) -> Status:
         """Returns the status of one node, which includes the leader and the active library format."""
 
-    async def member_status(self, timeout: Timeout = DEFAULT) -> Status:
-        """Returns the status of a member. Use it for every question about the cluster, because a node that has not
-        joined only knows the peers that it was started with. Raises `NoLeader` if only such nodes answer in time.
+    async def cluster_status(self, timeout: Timeout = DEFAULT) -> Status:
+        """Like `status`, but a client also asks the members that it has discovered. Use it for questions about the
+        cluster, because the nodes that a client was created with may have been replaced.
         """
+        return await self.status(timeout)
+
+    async def member_status(self, timeout: Timeout = DEFAULT) -> Status:
+        """Like `cluster_status`, but waits for a member, because a node that has not joined only knows the peers that it
+        was started with. Raises `NoLeader` if only such nodes answer in time.
+        """
+        return await self._poll_until_joined(self.cluster_status, timeout)
+
+    async def joined_status(self, timeout: Timeout = DEFAULT) -> Status:
+        """Like `member_status`, but asks only the nodes that `status` asks."""
+        return await self._poll_until_joined(self.status, timeout)
+
+    async def _poll_until_joined(self, ask: Callable[[Timeout], Awaitable[Status]], timeout: Timeout) -> Status:
         begun = time.monotonic()
-        status = await self.status(timeout)
+        status = await ask(timeout)
         while status.role is Role.WAITING:
             await asyncio.sleep(_JOIN_POLL_S)
             if (left := self._left(timeout, begun)) == 0:
                 raise NoLeader(not_joined(status.node_id, status.addr), committed=False)
             with contextlib.suppress(RaftTimeout, ConnectionFailed):
-                status = await self.status(left)
+                status = await ask(left)
         return status
 
     # ---- commands and queries as bytes -------------------------------------------------------------------------------

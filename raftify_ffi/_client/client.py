@@ -284,7 +284,7 @@ class RaftServiceClient:
         """Compares the whole state of all available members now, like `Raft.verify`."""
         return await integrity.verify(
             lambda limit: self._caller.request("verify()", NativeClient.verify, limit),
-            lambda limit: self.status(timeout=limit),
+            self._caller.cluster_status,
             on_progress,
             timeout,
         )
@@ -300,7 +300,7 @@ class RaftServiceClient:
         node_id = checked("source", "count", source)
         return await integrity.repair(
             lambda limit: self._caller.request("repair()", NativeClient.repair, limit, node_id),
-            lambda limit: self.status(timeout=limit),
+            self._caller.cluster_status,
             on_progress,
             timeout,
         )
@@ -358,7 +358,7 @@ class RaftServiceClient:
         Raises:
             NoLeader: Only nodes that have not joined a cluster replied.
         """
-        status = await self._caller.member_status(timeout)
+        status = await self._caller.joined_status(timeout)
         peers = {node_id: peer.addr for node_id, peer in status.peers.items()}
         peers.setdefault(status.node_id, status.addr)
         facts: Mapping[str, Any] = {

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Awaitable
+from contextlib import suppress
 from typing import Any, Final, ParamSpec
 
 from .._bridge.proposals import Outbox
 from .._calls.call_marks import LATEST
-from .._errors import Closed, ConnectionFailed, InvalidArgument, RaftTimeout
+from .._errors import Closed, ConnectionFailed, Forked, InvalidArgument, RaftTimeout
 from .._ffi.client import ClientRequest, NativeClient
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
@@ -139,6 +140,15 @@ class ClientCaller(RemoteCaller):
 
     def _stale_answer(self, query: bytes, timeout: Timeout) -> Awaitable[Answer]:
         return self.request("query()", NativeClient.query_stale, timeout, query)
+
+    def known_addrs(self) -> tuple[str, ...]:
+        if self._connection is not None and self._connection.native is not None:
+            with suppress(Closed, Forked):
+                return self._connection.native.known_addrs()
+        return self.addrs
+
+    async def cluster_status(self, timeout: Timeout = DEFAULT) -> Status:
+        return Status.from_json(await self.request("status()", NativeClient.member_status, timeout))
 
     async def status(self, timeout: Timeout = DEFAULT) -> Status:
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from array import array
 from collections.abc import Callable, Sequence
@@ -80,6 +81,17 @@ class NativeClient(Pointer):
 
     def status(self, token: int, timeout_ms: int) -> None:
         self._call(lib.raftify_client_status, token, timeout_ms)
+
+    def member_status(self, token: int, timeout_ms: int) -> None:
+        self._call(lib.raftify_client_member_status, token, timeout_ms)
+
+    def known_addrs(self) -> tuple[str, ...]:
+        text = ffi.new("char **")
+        self._call(lib.raftify_client_known_addrs, text, ffi.NULL)
+        try:
+            return tuple(json.loads(ffi.string(text[0])))
+        finally:
+            lib.raftify_string_free(text[0])
 
     def query_stale(self, token: int, timeout_ms: int, query: bytes) -> None:
         """Completes with an `Answer` that may be out of date."""

@@ -158,9 +158,11 @@ async def transfer_leader(client: RaftServiceClient, node_id: int | None, timeou
     if node_id is not None:
         await client.transfer_leader(node_id, timeout=timeout)
         return node_id
-    before = await client.status(timeout=timeout)
+    from .._calls.caller import caller_of
+
+    before = await caller_of(client).cluster_status(timeout)
     await client.transfer_leader(timeout=timeout)
-    now = await client.status(timeout=timeout)
+    now = await caller_of(client).cluster_status(timeout)
     return now.leader_id if now.term > before.term else None
 
 

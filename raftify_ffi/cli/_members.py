@@ -193,7 +193,7 @@ async def _wait_until_voter(client: RaftServiceClient, node_id: int, addr: str, 
 async def _learner_advice(client: RaftServiceClient, node_id: int, timeout: float) -> str:
     """Says why the cluster rejects a new member, or else that waiting is enough."""
     with contextlib.suppress(RaftError):
-        peer = (await client.status(timeout=timeout)).peers.get(node_id)
+        peer = (await _member_status(client, timeout)).peers.get(node_id)
         if peer is not None and peer.refused:
             return peer.refused
         if peer is not None and peer.connection_error:

@@ -29,7 +29,7 @@ class RaftServiceClient(_client.RaftServiceClient):
 
     async def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the members as JSON text: `{"1": {"addr": "host:port", "role": "Voter"}, …}`."""
-        status = await self._caller.member_status(timeout)
+        status = await self._caller.joined_status(timeout)
         addrs = {**{node_id: peer.addr for node_id, peer in status.peers.items()}, status.node_id: status.addr}
         roles = dict.fromkeys(status.voters, InitialRole.VOTER) | dict.fromkeys(status.learners, InitialRole.LEARNER)
         return json.dumps({node_id: {"addr": addrs[node_id], "role": str(roles[node_id])} for node_id in sorted(roles)})

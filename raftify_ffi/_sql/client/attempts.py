@@ -112,7 +112,7 @@ async def cancel_sql(caller: Caller, id: bytes) -> None:
 async def _cancel_on_leader(caller: Caller, id: bytes) -> None:
     """Tries to stop a transaction's running statement. A request would wait for it, so this sends a query."""
     await _send_cancel(caller, id)  # the leader's own address may be unreachable from here
-    status = await caller.status()
+    status = await caller.cluster_status()
     peer = status.peers.get(status.leader_id or 0)
     async with client_for(caller, status.addr if peer is None else peer.addr) as leader:
         await _send_cancel(caller_of(leader), id)

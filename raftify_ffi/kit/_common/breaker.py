@@ -38,8 +38,6 @@ _SLOW_PROBE_S: Final = 0.01
 _PAUSE_S: Final = 0.25
 #: How long an outage lasts unless a probe confirms it. The probe's event loop may stop, and a forked child has no probe.
 _OUTAGE_TTL_S: Final = 1.0
-#: How often a connection in use asks for the members' addresses.
-_MEMBERS_TTL_S: Final = 30.0
 
 
 @dataclass
@@ -68,9 +66,6 @@ class CircuitBreaker:
         #: Where this breaker records an outage. That is private until the cluster has answered once, because other
         #: connections may have discovered members that this one cannot reach.
         self._outage = _Outage()
-        #: Every address that the connection may use, or nothing if the members are unknown.
-        self._addrs = caller.addrs
-        self._addrs_expire_at = -math.inf
         self._slow_calls: dict[CancelScope, asyncio.AbstractEventLoop] = {}
         self._monitor: asyncio.Task[None] | None = None
         #: When the unanswered probe began, or infinity.
@@ -99,11 +94,7 @@ class CircuitBreaker:
             timer.cancel()
             self._slow_calls.pop(scope, None)
         scope.ends(None)
-        if time.monotonic() >= self._addrs_expire_at:
-            self._addrs_expire_at = time.monotonic() + _MEMBERS_TTL_S
-            if self._outage is not self._shared_outage:
-                self._outage, self._addrs = self._shared_outage, ()
-            spawn("looking up the cluster's members", self._find_members(), self._tasks)
+        self._outage = self._shared_outage
         return result
 
     async def close(self) -> None:
@@ -136,7 +127,7 @@ class CircuitBreaker:
                 pause = _PAUSE_S
                 if self._outage.is_active:
                     self._outage.renew()
-                if await _all_refuse(self._addrs) and not answer.done():
+                if await _all_refuse(self._caller.known_addrs()) and not answer.done():
                     self._open("every node refuses connections", math.inf)
                     for scope, loop in self._slow_calls.copy().items():
                         tell(loop, scope.cancel, "the cluster is unavailable")
@@ -155,15 +146,6 @@ class CircuitBreaker:
                     break
             await asyncio.sleep(_SLOW_PROBE_S)
         self._silent_since, self._outage.expires_at = math.inf, -math.inf
-
-    async def _find_members(self) -> None:
-        try:
-            status = await self._caller.status()
-        except RaftError:
-            self._addrs = ()
-        else:
-            members = [status.addr, *(peer.addr for peer in status.peers.values())]
-            self._addrs = tuple(dict.fromkeys([*self._caller.addrs, *filter(None, members)]))
 
 
 def _is_outage(error: BaseException) -> bool:

@@ -13,7 +13,6 @@ from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.follower import now_us
 from raftify_ffi._ffi.offline import rebuild
-from raftify_ffi._util.cancel_scope import cancel_all
 from support.archive.archiver import archived, archiving, commands_in, reasons, write
 from support.archive.archiver import catalog as catalog
 from support.archive.archiver import destination as destination
@@ -104,20 +103,20 @@ async def test_a_restarted_node_remembers_the_latest_position_of_the_archiver(ra
 
 
 @pytest.mark.deep
-@pytest.mark.default_client_timeout
-async def test_an_archiver_that_starts_before_the_nodes_learns_the_members(raft_cluster, destination):
+async def test_an_archiver_that_starts_before_the_nodes_learns_the_members(raft_cluster, destination, catalog):
     cluster = await raft_cluster(KeyValue, nodes=3)
     first = cluster.nodes[0]
     await first.stop()
 
-    archiver = Archiver([cluster.addrs[1]], destination, idle_interval=10 * TIMEOUT)
-    learning = asyncio.ensure_future(archiver._keep_members())
-    for _ in range(2):  # these outlast the task's first attempt
-        assert not await archiver._log.learn_members()
-    await first.start()
+    async with archiving([cluster.addrs[1]], destination) as archiver:
+        await until(lambda: archiver.retries.failures)
+        await first.start()
+        await archived(archiver, cluster.leader.raft)
 
-    await until(lambda: len(archiver._log.addrs) >= 3)
-    await cancel_all([learning])
+        await first.stop()
+        written = await write(cluster, "a")
+        await archived(archiver, cluster.leader.raft)
+    assert commands_in(catalog) == written
 
 
 async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(
@@ -158,7 +157,6 @@ async def test_the_archiver_learns_the_members_and_a_cut_off_one_vouches_for_no_
     follower = cluster.followers[0]
     async with archiving([follower.status.addr], destination, idle_interval=0.05) as archiver:
         await archived(archiver, cluster.leader.raft)
-        await until(lambda: len(archiver._log.addrs) >= 3)
         with cluster.partition([follower]):
             written = await write(cluster, "a")
             written_us = now_us()

@@ -67,13 +67,8 @@ def test_a_failover_causes_no_error_and_a_stopped_cluster_gets_no_calls_until_it
         # The only address in the URL will refuse connections, but the other members will not.
         url = f"raftify://{leader.addr}?timeout={FOREVER_S}"
         with app_for(url, broker_connection_timeout=FOREVER_S) as app:
-            breakers, create = [], breaker.CircuitBreaker.__init__
-            monkeypatch.setattr(
-                breaker.CircuitBreaker, "__init__", lambda *args: breakers.append(args[0]) or create(*args)
-            )
             calls = adapters(url, app)
             assert all(map(succeeds, calls))
-            eventually("the members are known", lambda: sum(len(one._addrs) == 3 for one in breakers) == 3)
             failure.fail_process(leader.process)
             assert all(map(succeeds, calls))
 

@@ -18,7 +18,7 @@ import pytest
 
 from raftify_ffi import HistoryLost, RaftServiceClient, StorageError
 from raftify_ffi._archive import archiver as archiver_module
-from raftify_ffi._archive import bases, checks, cluster_log, port, uploads
+from raftify_ffi._archive import bases, checks, port, uploads
 from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.cluster_log import read_log
 from raftify_ffi._archive.directory import Directory
@@ -74,24 +74,16 @@ async def test_an_idle_cluster_causes_no_uploads_until_a_stop_records_the_time(r
 
 
 async def test_cancellation_right_after_a_backup_leaks_no_file(raft_cluster, destination, monkeypatch, recwarn):
-    backup_clients, is_closing = [], asyncio.Event()
-    backup, close = RaftServiceClient.backup, cluster_log._close
+    is_written, backup = asyncio.Event(), RaftServiceClient.backup
 
-    async def recorded_backup(client, path):
-        backup_clients.append(client)
-        return await backup(client, path)
+    async def announced_backup(client, path):
+        await backup(client, path)
+        is_written.set()
 
-    async def close_until_cancelled(client):
-        await close(client)
-        if client in backup_clients:
-            is_closing.set()
-            await asyncio.Future()
-
-    monkeypatch.setattr(RaftServiceClient, "backup", recorded_backup)
-    monkeypatch.setattr(cluster_log, "_close", close_until_cancelled)
+    monkeypatch.setattr(RaftServiceClient, "backup", announced_backup)
     cluster = await raft_cluster(KeyValue, nodes=1)
     async with archiving(cluster.addrs.values(), destination):
-        await is_closing.wait()
+        await is_written.wait()
 
     await asyncio.sleep(0)  # the loop holds the cancelled task until its next iteration
     gc.collect()
