@@ -194,7 +194,9 @@ async def test_a_cancelled_archiver_waits_for_a_client_that_is_closing(raft_clus
 
     with monkeypatch.context() as patches:
         patches.setattr(RaftServiceClient, "close", close_slowly)
-        running = asyncio.create_task(Archiver(list(cluster.addrs.values()), destination).run())
+        archiver = Archiver(list(cluster.addrs.values()), destination, interval=0.02)
+        running = asyncio.create_task(archiver.run())
+        archiver.stop(TIMEOUT)
         await until(lambda: closing)
         running.cancel()
         for _ in range(10):
