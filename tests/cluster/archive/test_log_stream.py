@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -62,7 +63,8 @@ async def test_a_follower_sends_each_entry_once_in_bounded_chunks(raft_cluster: 
         await cluster.settle()
         chunks = await read_to_end(client, start.first_index)
         assert commands(chunks) == sent and max(len(chunk.data) for chunk in chunks) < 5_000_000
-        assert list(read_chunks(b"".join(chunk.data for chunk in chunks))) == chunks
+        stored = [replace(chunk, is_from_new_stream=False) for chunk in chunks]
+        assert list(read_chunks(b"".join(chunk.data for chunk in chunks))) == stored
         assert {chunk.incarnation for chunk in chunks} == {start.incarnation}
         with pytest.raises(InvalidArgument, match="beyond this cluster's log"):
             await read_log(client, chunks[-1].last_index + 1000)
