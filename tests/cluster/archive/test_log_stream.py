@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,6 @@ from raftify_ffi import (
     InvalidArgument,
     InvalidConfig,
     Raft,
-    RaftError,
     RaftServiceClient,
     Replicated,
     command,
@@ -63,7 +63,8 @@ async def test_a_follower_sends_each_entry_once_in_bounded_chunks(raft_cluster: 
         await cluster.settle()
         chunks = await read_to_end(client, start.first_index)
         assert commands(chunks) == sent and max(len(chunk.data) for chunk in chunks) < 5_000_000
-        assert list(read_chunks(b"".join(chunk.data for chunk in chunks))) == chunks
+        stored = [replace(chunk, is_from_new_stream=False) for chunk in chunks]
+        assert list(read_chunks(b"".join(chunk.data for chunk in chunks))) == stored
         assert {chunk.incarnation for chunk in chunks} == {start.incarnation}
         with pytest.raises(InvalidArgument, match="beyond this cluster's log"):
             await read_log(client, chunks[-1].last_index + 1000)
@@ -78,9 +79,8 @@ async def test_a_member_that_is_cut_off_does_not_look_idle(raft_cluster: RaftClu
         first_index = max([(await read_log(one, 0)).first_index for one in (alone, client)])
         with cluster.partition([cut_off], others):
             await cluster.propose(b"unseen")
-            with pytest.raises(RaftError):
-                await read_to_end(alone, first_index)
-            assert commands(await read_to_end(client, first_index)) == [b"unseen"]
+            for one in (alone, client):
+                assert commands(await read_to_end(one, first_index)) == [b"unseen"]
 
 
 async def test_the_log_is_kept_only_while_a_stream_needs_it(tmp_path: Path) -> None:
