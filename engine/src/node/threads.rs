@@ -147,9 +147,7 @@ fn do_work(
                     Ok(entries) => Input::Fetched { id: fetch.id, entries },
                     Err(error) => Input::DiskFailed(error),
                 };
-                if tell.send(input).is_err() {
-                    return;
-                }
+                let _ = tell.send(input);
             }
             Work::Chunk(job) => job.run(&*reader),
             Work::Measure(directory) => {
