@@ -1197,6 +1197,7 @@ struct raftify_config *raftify_config_new(void);
  *   requested_format              0          newest library format to activate: see below
  *   activate_format               true       the node may raise the library format: see below
  *   machine_paused                false      the state machine is paused: see below
+ *   leader_job                    false      a job depends on this node's leadership: see below
  *   machine_progress              0          the index that a long batch has reached: see below
  *   renewal_prefixes              -          commands that go first under overload: see below
  *   reserved_prefix               -          commands that clients may not propose: see below
@@ -1280,6 +1281,9 @@ struct raftify_config *raftify_config_new(void);
  *
  * "machine_paused": set this to "true" with raftify_node_set while a snapshot blocks the state machine, and
  * to "false" afterwards. Meanwhile, clients send their commands and queries to another member.
+ *
+ * "leader_job": set this to "true" while the application runs a job that a change of leader would cancel. The
+ * node then does not hand over because its application is slow, only if it hangs. Since: 0.8.0.
  *
  * "machine_progress": during a long batch, set this to the last applied index about every 250 ms. The leader
  * can then tell overload from one slow command. Since: 0.7.0.
@@ -1569,7 +1573,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "disk", "application" or "process", and "delay" is in seconds.
  *
  * "overloaded" is true for 5 seconds after the node has rejected a call that waited until shortly before its
- * deadline, and "overload_timeouts" counts such calls on this node.
+ * deadline, and "overload_timeouts" counts such calls on this node. "sustained_overload" is true if such
+ * rejections have continued for 5 seconds, not counting calls with a timeout well below a second.
  *
  * "failing_tasks":[{"name", "failures", "reason"}] is present while background tasks, such as "snapshot", keep
  * failing. "failures" counts the attempts since the last success. See also raftify_node_report_task.
@@ -2073,6 +2078,25 @@ raftify_status raftify_apply_told_packed(struct raftify_node *node,
                                          const uint8_t *outcomes,
                                          size_t len,
                                          struct raftify_error **error);
+
+/**
+ * Like raftify_apply_told_packed, and reports how long the batch took. Use it if the state machine shares an
+ * event loop with other work, so that the leader does not take the wait for that work as the cost of the commands.
+ * With the other functions, a batch counts as running from when it was drained.
+ *
+ * duration_us: the microseconds from when the state machine began the batch until it finished.
+ * run_us: the part of that in which it ran the commands.
+ * request, outcomes, len, error: as for raftify_apply_told_packed.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
+ *   FORKED. Since: 0.8.0.
+ */
+raftify_status raftify_apply_told_timed(struct raftify_node *node,
+                                        uint64_t request,
+                                        const uint8_t *outcomes,
+                                        size_t len,
+                                        uint64_t duration_us,
+                                        uint64_t run_us,
+                                        struct raftify_error **error);
 
 /**
  * Answers QUERY.

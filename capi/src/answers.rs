@@ -2,12 +2,12 @@
 
 use std::ffi::c_char;
 
-use raftify_engine::machine::{MachineAnswer, Outcome};
+use raftify_engine::machine::{BatchTime, MachineAnswer, Outcome};
 use raftify_engine::{Committed, Error, ErrorCode, Result};
 
 use crate::error::{raftify_status, ErrorObject};
 use crate::machine::outcome;
-use crate::node::NodeHandle;
+use crate::node::{NodeHandle, OpenNode};
 use crate::open_requests::Kind;
 use crate::pointer::{call, invalid, place, slice, slice_mut, words};
 
@@ -50,10 +50,16 @@ pub unsafe extern "C" fn raftify_apply_done(
             let copy =
                 |o: &MachineOutcome| Ok((o.index, outcome(o.failed, slice(o.data, o.len, "an outcome's data")?)));
             let outcomes = slice(outcomes, count, "outcomes")?.iter().map(copy).collect::<Result<Vec<_>>>()?;
-            node.open().answered(request, &[Kind::Apply])?;
-            node.node().answer(MachineAnswer::Applied { id: request, outcomes })
+            answer_batch(node, request, MachineAnswer::Applied { id: request, outcomes }, None)
         })
     }
+}
+
+/// Unless the application has `reported` the batch's times, it counts as running since it was drained.
+fn answer_batch(node: &OpenNode, request: u64, answer: MachineAnswer, reported: Option<BatchTime>) -> Result<()> {
+    let elapsed = node.open().answered_after(request, &[Kind::Apply])?;
+    let duration = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+    node.node().answer_batch(answer, reported.unwrap_or(BatchTime { duration, run_time: duration }))
 }
 
 /// Removes the first `N` bytes, which encode one number, and returns them.
@@ -91,8 +97,7 @@ unsafe fn answer_packed(
     unsafe {
         call(node, error, |node| {
             let outcomes = unpack(slice(outcomes, len, "outcomes")?)?;
-            node.open().answered(request, &[Kind::Apply])?;
-            node.node().answer(answer(request, outcomes))
+            answer_batch(node, request, answer(request, outcomes), None)
         })
     }
 }
@@ -141,6 +146,35 @@ pub unsafe extern "C" fn raftify_apply_told_packed(
         answer_packed(node, request, outcomes, len, error, |id, outcomes| MachineAnswer::AppliedAndTold {
             id,
             outcomes,
+        })
+    }
+}
+
+/// Like raftify_apply_told_packed, and reports how long the batch took. Use it if the state machine shares an
+/// event loop with other work, so that the leader does not take the wait for that work as the cost of the commands.
+/// With the other functions, a batch counts as running from when it was drained.
+///
+/// duration_us: the microseconds from when the state machine began the batch until it finished.
+/// run_us: the part of that in which it ran the commands.
+/// request, outcomes, len, error: as for raftify_apply_told_packed.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
+///   FORKED. Since: 0.8.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_apply_told_timed(
+    node: *mut NodeHandle,
+    request: u64,
+    outcomes: *const u8,
+    len: usize,
+    duration_us: u64,
+    run_us: u64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(node, error, |node| {
+            let outcomes = unpack(slice(outcomes, len, "outcomes")?)?;
+            let time = BatchTime { duration: duration_us, run_time: run_us.min(duration_us) };
+            answer_batch(node, request, MachineAnswer::AppliedAndTold { id: request, outcomes }, Some(time))
         })
     }
 }

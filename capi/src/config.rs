@@ -135,6 +135,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   requested_format              0          newest library format to activate: see below
 ///   activate_format               true       the node may raise the library format: see below
 ///   machine_paused                false      the state machine is paused: see below
+///   leader_job                    false      a job depends on this node's leadership: see below
 ///   machine_progress              0          the index that a long batch has reached: see below
 ///   renewal_prefixes              -          commands that go first under overload: see below
 ///   reserved_prefix               -          commands that clients may not propose: see below
@@ -218,6 +219,9 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///
 /// "machine_paused": set this to "true" with raftify_node_set while a snapshot blocks the state machine, and
 /// to "false" afterwards. Meanwhile, clients send their commands and queries to another member.
+///
+/// "leader_job": set this to "true" while the application runs a job that a change of leader would cancel. The
+/// node then does not hand over because its application is slow, only if it hangs. Since: 0.8.0.
 ///
 /// "machine_progress": during a long batch, set this to the last applied index about every 250 ms. The leader
 /// can then tell overload from one slow command. Since: 0.7.0.

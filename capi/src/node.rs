@@ -253,7 +253,8 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "disk", "application" or "process", and "delay" is in seconds.
 ///
 /// "overloaded" is true for 5 seconds after the node has rejected a call that waited until shortly before its
-/// deadline, and "overload_timeouts" counts such calls on this node.
+/// deadline, and "overload_timeouts" counts such calls on this node. "sustained_overload" is true if such
+/// rejections have continued for 5 seconds, not counting calls with a timeout well below a second.
 ///
 /// "failing_tasks":[{"name", "failures", "reason"}] is present while background tasks, such as "snapshot", keep
 /// failing. "failures" counts the attempts since the last success. See also raftify_node_report_task.

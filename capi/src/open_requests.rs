@@ -2,7 +2,8 @@
 //! call that submits it, and never reaches the node.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use raftify_engine::machine::MachineRequest;
 use raftify_engine::{Error, Result};
@@ -31,7 +32,27 @@ impl Kind {
 }
 
 #[derive(Default)]
-pub(crate) struct OpenRequests(Mutex<BTreeMap<u64, Kind>>);
+pub(crate) struct OpenRequests(Mutex<State>);
+
+/// When the application took a request's record from the queue. The record and the open request share it.
+#[derive(Clone, Default)]
+pub(crate) struct DrainTime(Arc<Mutex<Option<Instant>>>);
+
+impl DrainTime {
+    pub(crate) fn set(&self, at: Instant) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
+    }
+
+    fn get(&self) -> Option<Instant> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Default)]
+struct State {
+    open: BTreeMap<u64, (Kind, DrainTime)>,
+    last_answered_at: Option<Instant>,
+}
 
 fn unknown(id: u64, wanted: &[Kind]) -> Error {
     let names: Vec<&str> = wanted.iter().map(|kind| kind.name()).collect();
@@ -39,12 +60,12 @@ fn unknown(id: u64, wanted: &[Kind]) -> Error {
 }
 
 impl OpenRequests {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Kind>> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a pending request. Call this before the request becomes visible.
-    pub(crate) fn opened(&self, request: &MachineRequest) {
+    pub(crate) fn opened(&self, request: &MachineRequest) -> DrainTime {
         let kind = match request {
             MachineRequest::Apply(_) => Kind::Apply,
             MachineRequest::Prepare(_) => Kind::Prepare,
@@ -52,25 +73,37 @@ impl OpenRequests {
             MachineRequest::Restore { .. } => Kind::Restore,
             MachineRequest::Digest { .. } => Kind::Digest,
         };
-        self.lock().insert(request.id(), kind);
+        let drain_time = DrainTime::default();
+        self.lock().open.insert(request.id(), (kind, drain_time.clone()));
+        drain_time
     }
 
     /// Checks that the request is pending, and leaves it pending. Used for partial answers.
     pub(crate) fn check(&self, id: u64, kind: Kind) -> Result<()> {
-        match self.lock().get(&id) {
-            Some(open) if *open == kind => Ok(()),
+        match self.lock().open.get(&id) {
+            Some((open, _)) if *open == kind => Ok(()),
             _ => Err(unknown(id, &[kind])),
         }
     }
 
     /// Removes the request from the list, so that only this caller can answer it.
     pub(crate) fn answered(&self, id: u64, kinds: &[Kind]) -> Result<()> {
-        let mut open = self.lock();
-        if open.get(&id).is_some_and(|kind| kinds.contains(kind)) {
-            open.remove(&id);
-            return Ok(());
-        }
-        Err(unknown(id, kinds))
+        self.answered_after(id, kinds).map(drop)
+    }
+
+    /// Like [`Self::answered`]. Returns the time since the application had both taken this request and answered the
+    /// previous one.
+    pub(crate) fn answered_after(&self, id: u64, kinds: &[Kind]) -> Result<Duration> {
+        let mut state = self.lock();
+        let Some((_, drain_time)) = state.open.get(&id).filter(|(kind, _)| kinds.contains(kind)) else {
+            return Err(unknown(id, kinds));
+        };
+        let began_at = drain_time.get().max(state.last_answered_at);
+
+        let now = Instant::now();
+        state.open.remove(&id);
+        state.last_answered_at = Some(now);
+        Ok(began_at.map_or(Duration::ZERO, |at| now.duration_since(at)))
     }
 }
 
@@ -88,5 +121,18 @@ mod tests {
         assert_eq!(open.answered(7, &[Kind::Snapshot]), Ok(()));
         let error = open.answered(7, &[Kind::Apply, Kind::Snapshot]).unwrap_err();
         assert!(error.message.contains("no APPLY or SNAPSHOT with id 7"), "{error}");
+    }
+
+    #[test]
+    fn the_time_of_a_request_begins_when_it_is_drained_and_the_previous_one_is_answered() {
+        let open = OpenRequests::default();
+        let long_ago = Duration::from_secs(30);
+        for id in [1, 2] {
+            let drain_time = open.opened(&MachineRequest::Snapshot { id, index: 1, term: 1 });
+            drain_time.set(Instant::now() - long_ago);
+        }
+        let first_answer = Instant::now();
+        assert!(open.answered_after(1, &[Kind::Snapshot]).unwrap() >= long_ago);
+        assert!(open.answered_after(2, &[Kind::Snapshot]).unwrap() <= first_answer.elapsed());
     }
 }

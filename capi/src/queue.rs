@@ -150,6 +150,7 @@ impl Queue {
         let mut lent = Vec::with_capacity(n);
         let State { records, log_lines, .. } = &mut *state;
         for record in records.drain(..n) {
+            record.note_drained();
             out(record.event());
             *log_lines = log_lines.saturating_sub(usize::from(record.kind == RAFTIFY_EVENT_LOG));
             // Moving the payload does not move its bytes.

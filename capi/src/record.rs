@@ -12,6 +12,7 @@ use raftify_engine::{Error, Result};
 use serde_json::json;
 
 use crate::json;
+use crate::open_requests::DrainTime;
 use crate::pointer::address_of;
 
 /// The answer to the request with this `token`. If the status is 0, `data` depends on the request. Otherwise `data`
@@ -235,11 +236,34 @@ pub(crate) struct Record {
     pub(crate) data: Payload,
     /// When a QUERY must have started.
     start_by: Option<Instant>,
+    drain_time: Option<DrainTime>,
 }
 
 impl Record {
     fn new(kind: i32, source: u64, data: Payload) -> Self {
-        Record { kind, status: 0, count: 0, version: 0, token: 0, index: 0, term: 0, source, data, start_by: None }
+        Record {
+            kind,
+            status: 0,
+            count: 0,
+            version: 0,
+            token: 0,
+            index: 0,
+            term: 0,
+            source,
+            data,
+            start_by: None,
+            drain_time: None,
+        }
+    }
+
+    pub(crate) fn with_drain_time(self, drain_time: DrainTime) -> Self {
+        Record { drain_time: Some(drain_time), ..self }
+    }
+
+    pub(crate) fn note_drained(&self) {
+        if let Some(drain_time) = &self.drain_time {
+            drain_time.set(Instant::now());
+        }
     }
 
     fn failed(kind: i32, source: u64, error: &Error) -> Self {

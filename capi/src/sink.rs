@@ -128,8 +128,8 @@ impl Sink for NodeSink {
         match &self.machine {
             Some(machine) => machine.request(request),
             None => {
-                self.open.opened(&request);
-                self.queue.push(Record::machine(self.number, request));
+                let drain_time = self.open.opened(&request);
+                self.queue.push(Record::machine(self.number, request).with_drain_time(drain_time));
             }
         }
     }

@@ -275,6 +275,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         }],
         slow_members: vec![Default::default()],
         overloaded: false,
+        sustained_overload: false,
         overload_timeouts: 0,
         failing_tasks: vec![Default::default()],
         other_code: [(2, String::new())].into(),

@@ -16,10 +16,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod canaries;
+mod departures;
 mod doubts;
 mod failover;
 mod founding;
 mod fragments;
+mod healthy;
 #[cfg(feature = "known-bugs")]
 mod known_bugs;
 mod overload;

@@ -6,6 +6,8 @@ use raftify_core::types::prepare::PrepareMode;
 use raftify_core::types::request::{Reply, Token};
 use raftify_core::{Committed, ErrorCode, PREPARE_FORMAT};
 
+use crate::restarts::{core, NEVER};
+use crate::sim::act::Act;
 use crate::sim::client_state::Op;
 use crate::sim::profile::Profile;
 use crate::sim::run::finish;
@@ -123,7 +125,7 @@ fn s39_an_overloaded_cluster_uses_its_capacity_and_recovers() {
         let (mut world, nodes) = cluster(profile());
         let loads = |per_second| nodes.map(|node| Load { node, per_second, costs: costs.clone() });
         assert_useful(&offer(&mut world, loads(per_second), 14, 8), 6 * SECOND);
-        assert!(is_overloaded(&world, nodes[0]));
+        assert!(is_overloaded(&world, nodes[0]) && core(&world, nodes[0]).status().sustained_overload);
 
         let draining = offer(&mut world, loads(per_second / 10), 10, DEADLINE / SECOND);
         assert!(draining.iter().all(|it| it.failures() == 0), "{draining:?}");
@@ -216,21 +218,22 @@ fn s39_sequential_cheap_commands_do_not_let_in_a_costly_burst() {
 }
 
 #[test]
-fn s39_a_burst_that_turns_costly_is_admitted_only_up_to_the_ramp() {
-    let (mut world, [leader, ..]) = cluster(profile());
-    let costs = [vec![10; 100], vec![COST; 900]].concat();
-    for cost in costs {
-        propose(&mut world, leader, cost, None);
+fn s39_a_caller_that_turns_costly_after_cheap_bursts_delays_nobody_for_long() {
+    for idle_time in [SECOND, 60 * SECOND] {
+        let (mut world, [leader, follower, _]) = cluster(profile());
+        for _ in 0..3 {
+            for _ in 0..500 {
+                propose(&mut world, leader, 10, None);
+            }
+            world.run_for(idle_time);
+        }
+
+        for _ in 0..500 {
+            propose(&mut world, leader, COST, None);
+        }
+        let [light] = offer(&mut world, [load(follower, 10, 10)], 8, 0);
+        assert!(light.failures() == 0 && light.slowest < SECOND, "{light:?}");
     }
-    let backlogs: Vec<_> = (0..36)
-        .map(|_| {
-            world.run_for(SECOND);
-            let positions = world.hosts[&leader].life.as_ref().unwrap().core.positions();
-            positions.last - positions.applied
-        })
-        .collect();
-    assert!(backlogs.iter().all(|count| *count <= 144 + 2 * 100), "{backlogs:?}");
-    assert!(backlogs[15..].iter().all(|count| count * COST < SECOND), "{backlogs:?}");
 }
 
 fn stop(world: &mut World, node: u64) -> Token {
@@ -340,6 +343,19 @@ fn s39_a_slow_majority_sets_the_pace() {
 }
 
 #[test]
+fn s39_slower_followers_keep_up_while_the_leader_is_overloaded_too() {
+    for (leader_cost, factor) in [(30 * MILLI, 1), (20 * MILLI, 2), (10 * MILLI, 4), (MILLI, 3)] {
+        let (mut world, [leader, second, third]) = cluster(profile());
+        slow_down(&mut world, second, factor);
+        slow_down(&mut world, third, factor);
+        let loads = [load(leader, 3 * SECOND / 2 / leader_cost, leader_cost), load(second, 2, 10)];
+        let [heavy, light] = offer(&mut world, loads, 16, 8);
+        assert!(heavy.work >= 8 * SECOND / factor * 8 / 10, "{factor}: {heavy:?}");
+        assert!(light.failures() == 0 && light.slowest < SECOND, "{factor}: {light:?}");
+    }
+}
+
+#[test]
 fn s39_waiting_commands_go_to_the_next_leader() {
     let (mut world, [leader, follower, _]) = cluster(profile());
     let tokens: Vec<_> = (0..200).map(|_| propose(&mut world, follower, COST, None)).collect();
@@ -350,4 +366,36 @@ fn s39_waiting_commands_go_to_the_next_leader() {
     }
     world.network.cut.clear();
     finish(&mut world);
+}
+
+#[test]
+fn s39_a_leader_that_is_several_times_slower_does_not_set_the_pace() {
+    let (mut world, [leader, follower, _]) = cluster(profile());
+    slow_down(&mut world, leader, 5);
+    let [outcomes] = offer(&mut world, [load(follower, 120, 4 * MILLI)], 15, 0);
+    assert!(outcomes.failures() == 0, "{outcomes:?}");
+}
+
+#[test]
+fn s39_a_leader_that_stalls_or_pauses_delays_no_caller_of_a_follower() {
+    for is_paused in [false, true] {
+        let (mut world, [leader, follower, _]) = cluster(profile());
+        offer(&mut world, [load(follower, 150, 4 * MILLI)], 2, 0);
+        world.change_setting(leader, "machine_paused", &is_paused.to_string());
+        world.perform(Act::Stall { node: leader, period: NEVER, long: 2 * SECOND });
+        let [during] = offer(&mut world, [load(follower, 150, 4 * MILLI)], 2, 0);
+
+        world.change_setting(leader, "machine_paused", "false");
+        let [after] = offer(&mut world, [load(follower, 150, 4 * MILLI)], 4, 0);
+        assert!([during, after].iter().all(|it| it.failures() == 0 && it.work > SECOND), "{during:?} {after:?}");
+        assert!(during.slowest.max(after.slowest) < 600 * MILLI, "{during:?} {after:?}");
+    }
+}
+
+#[test]
+fn s39_a_caller_is_not_charged_for_another_that_turns_costly() {
+    let (mut world, [leader, follower, _]) = cluster(profile());
+    offer(&mut world, [load(leader, 500, 10), load(follower, 100, MILLI)], 3, 0);
+    let [_, steady] = offer(&mut world, [load(leader, 500, 10 * MILLI), load(follower, 100, MILLI)], 8, 0);
+    assert!(steady.failures() == 0 && steady.slowest < SECOND, "{steady:?}");
 }

@@ -395,3 +395,32 @@ fn s42_a_failed_transfer_for_speed_is_repeated_soon() {
     world.crash(target, false, NEVER);
     assert!(world.run_until_so(10 * SECOND, |w| w.leader() == Some(5 - target)));
 }
+
+#[test]
+fn s42_a_job_keeps_the_leader_whose_application_it_delays() {
+    for (cause, fault) in SLOWNESS {
+        let mut world = started(1, profile(3));
+        world.change_setting(1, "leader_job", "true");
+        world.perform(fault(1));
+        if cause == "application" {
+            assert_nothing_moves(&mut world);
+            assert_eq!(core(&world, 2).status().slow_members.len(), 1);
+            world.change_setting(1, "leader_job", "false");
+        }
+        write_for(&mut world, 8 * SECOND);
+        assert_eq!(reasons(&world).len(), 1, "{:?}", fault(1));
+    }
+}
+
+#[test]
+fn s42_a_job_excuses_neither_a_slow_disk_nor_a_hung_application() {
+    let slow = [Act::Stall { node: 1, period: SECOND, long: NEVER }, slow_disk(1)];
+    let hung = [Act::Stall { node: 1, period: NEVER, long: NEVER }];
+    for faults in [&slow[..], &hung] {
+        let mut world = started(1, profile(3));
+        world.change_setting(1, "leader_job", "true");
+        faults.iter().for_each(|fault| world.perform(fault.clone()));
+        write_for(&mut world, 8 * SECOND);
+        assert_eq!(reasons(&world).len(), 1, "{faults:?}");
+    }
+}

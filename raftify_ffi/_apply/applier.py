@@ -282,8 +282,12 @@ class Applier:
         table = data[: count * ENTRY.size]
         store, scheduler, monotonic = self._store, self.scheduler, time.monotonic
         begun = reported = monotonic()
+        #: The time spent yielding to the event loop, how long the last yield took, and how often the store was awaited.
+        yielded = loop_delay = 0.0
+        awaits = 0
         apply: Any = store.begin_batch(Batch(table, data, version, format, self._held_index))
         if not callable(apply):
+            awaits += 1
             apply = await scheduler.wait_for(apply)
         if self._spans is not None:
             apply = self._spans.around(apply, table, monotonic() - begun)
@@ -307,6 +311,7 @@ class Applier:
                     ):
                         # Update these for any code that runs while `apply` is suspended.
                         scheduler.busy, self.applied_index = True, index - 1
+                        awaits += 1
                         result = await result
                         if scheduler.readers or self._stopping:
                             limit = 0
@@ -352,14 +357,17 @@ class Applier:
                 if entries >= limit or monotonic() > turn_ends:
                     scheduler.busy, scheduler.entries, self.applied_index = False, entries, index
                     self._settings.pause()
-                    if monotonic() - reported > _PROGRESS_INTERVAL_S:
-                        reported = monotonic()
+                    paused_at = monotonic()
+                    if paused_at - reported > _PROGRESS_INTERVAL_S:
+                        reported = paused_at
                         self._replies.send_progress(index)
                     await scheduler.between()
                     if scheduler.reading:
                         await scheduler.unread()
                     if self._stopping:
                         return
+                    loop_delay = monotonic() - paused_at
+                    yielded += loop_delay
                     self._settings.resume()
                     entries, limit, turn_ends = scheduler.entries, TURN_ENTRIES, scheduler.began + TURN_SECONDS
             self.applied_index = index
@@ -370,12 +378,15 @@ class Applier:
             # An exception raised here may be saved for its proposer, and its traceback keeps this frame alive. Release
             # the payloads.
             data = table = apply = b""
-        self._durations.observe(monotonic() - begun)
+        duration = monotonic() - begun
+        self._durations.observe(duration)
         if store.quota is not None:
             self.report_state_size()
         if store.watched is not None and (changed := store.watched.changed_by(count)) is not None:
             outcomes.insert(0, OUTCOME.pack(0, 0, len(changed)) + changed)
-        self._replies.applied(request, b"".join(outcomes))
+        # A store that was suspended resumes up to two iterations of the event loop after its work has ended.
+        run_time = duration - yielded - awaits * 2 * loop_delay
+        self._replies.applied(request, b"".join(outcomes), duration, run_time)
 
     async def _enter_version(self, batch: ApplyRequest) -> None:
         """Upgrades the store to the version being activated.

@@ -78,10 +78,10 @@ class Replies:
         """Asks for the commands that are waiting in the prepare step."""
         self._send(self._node.prepare_wake)
 
-    def applied(self, request: int, outcomes: bytes) -> None:
+    def applied(self, request: int, outcomes: bytes, duration: float = 0.0, run_time: float = 0.0) -> None:
         """Reports a batch as applied. `outcomes` holds the outcomes that the library asked for."""
         try:
-            self._node.apply_done(request, outcomes)
+            self._node.apply_done(request, outcomes, duration, run_time)
         except RaftError as error:
             self._log_dropped(error)
 

@@ -36,7 +36,7 @@ _apply_doubtful: Final = keeping_gil(lib.raftify_apply_doubtful)
 _skip_query: Final = keeping_gil(lib.raftify_skip_query)
 _prepare_done: Final = keeping_gil(lib.raftify_prepare_done)
 _prepare_done_in_transaction: Final = keeping_gil(lib.raftify_prepare_done_in_transaction)
-_apply_told_packed: Final = keeping_gil(lib.raftify_apply_told_packed)
+_apply_told_timed: Final = keeping_gil(lib.raftify_apply_told_timed)
 _report_state_size: Final = keeping_gil(lib.raftify_report_state_size)
 
 
@@ -175,9 +175,10 @@ class NativeNode(Pointer):
 
     # ---- the store's replies -----------------------------------------------------------------------------------------
 
-    def apply_done(self, request: int, outcomes: bytes) -> None:
-        """Reports a batch as applied, with the packed outcomes that the library asked for."""
-        self._call_keeping_gil(_apply_told_packed, request, outcomes, len(outcomes))
+    def apply_done(self, request: int, outcomes: bytes, duration: float, run_time: float) -> None:
+        """Reports a batch as applied, with the packed outcomes that the library asked for and its times in seconds."""
+        run_us = int(run_time * 1e6) if run_time > 0 else 0
+        self._call_keeping_gil(_apply_told_timed, request, outcomes, len(outcomes), int(duration * 1e6), run_us)
 
     def apply_result(self, request: int, index: int, result: bytes) -> None:
         self._call(lib.raftify_apply_result, request, index, result, len(result))
@@ -263,6 +264,10 @@ class NativeNode(Pointer):
     def report_paused(self, is_paused: bool) -> None:
         """Reports whether a snapshot or a restore is blocking commands."""
         self.change_setting("machine_paused", is_paused)
+
+    def report_leader_job(self, is_running: bool) -> None:
+        """Reports whether a change of leader would cancel a job of the application."""
+        self.change_setting("leader_job", is_running)
 
     def report_progress(self, index: int) -> None:
         """Reports the index that a long batch has reached."""

@@ -242,6 +242,9 @@ class Status:
     overloaded: bool = False
     #: How many calls on this node have failed with `OverloadTimeout` since it started.
     overload_timeouts: int = 0
+    #: Whether such rejections have continued for 5 seconds, not counting calls with a timeout well below a second. It
+    #: makes the cluster unhealthy.
+    sustained_overload: bool = False
 
     @property
     def is_leader(self) -> bool:

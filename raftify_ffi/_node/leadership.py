@@ -35,6 +35,26 @@ class Member(Protocol):
     def leadership(self) -> AbstractAsyncContextManager[int]: ...
 
 
+class LibraryMember:
+    """A node, as the library's own background work sees it. Unlike the application's jobs, that work does not keep a
+    slow leader from handing over.
+    """
+
+    def __init__(self, raft: Member, node: Callable[[], Awaitable[RunningNode]]) -> None:
+        self._raft = raft
+        self._node_of = node
+
+    @property
+    def node_id(self) -> int:
+        return self._raft.node_id
+
+    def is_finished(self) -> bool:
+        return self._raft.is_finished()
+
+    def leadership(self) -> Leadership:
+        return Leadership(self._node_of, is_job=False)
+
+
 class Leadership:
     """The context manager that `Raft.leadership` returns: `async with raft.leadership() as term:`.
 
@@ -42,14 +62,22 @@ class Leadership:
     is cancelled and `LeadershipLost` is raised. An exception from the block, or your own cancellation of the task,
     propagates unchanged.
 
+    While a block is open, the node does not hand over leadership because its event loop is slow, so the block's own
+    blocking calls do not cancel it. A loop that hangs for `hung_program` still does.
+
     This is not a lock. A node learns that it has lost leadership only after a delay, so two nodes may briefly both
     act as the leader. Use the term as a fencing token: send it with every action, and have the receiver reject any
     term lower than the highest it has seen.
     """
 
-    def __init__(self, node: Callable[[], Awaitable[RunningNode]], timeout: float | None = None) -> None:
+    def __init__(
+        self, node: Callable[[], Awaitable[RunningNode]], timeout: float | None = None, *, is_job: bool = True
+    ) -> None:
         self._node_of = node
         self._timeout = timeout
+        self._is_job = is_job
+        #: The node that counts this block as a job, while it is open.
+        self._job_node: RunningNode | None = None
         self._stream: EventStream | None = None
         self._scope: CancelScope | None = None
         self._is_used = False
@@ -63,10 +91,16 @@ class Leadership:
             )
         self._is_used = True
         try:
-            return await self._lead(await self._node_of())
+            node = await self._node_of()
+            term = await self._lead(node)
         except BaseException:
             self._is_used = False
             raise
+
+        if self._is_job:
+            self._job_node = node
+            node.leader_jobs.begin(node.native_or_none)
+        return term
 
     async def _lead(self, node: RunningNode) -> int:
         events = node.event_stream()
@@ -116,6 +150,10 @@ class Leadership:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        node, self._job_node = self._job_node, None
+        if node is not None:
+            node.leader_jobs.end(node.native_or_none)
+
         self._stream = None
         scope, self._scope, self._is_used = self._scope, None, False
         if scope is not None and scope.ends(kind):

@@ -17,7 +17,7 @@ from .._util.cancel_scope import cancel_all
 from .alarm_clock import AlarmClock
 from .eviction import evict
 from .initial_state import propose_initial_state
-from .leadership import Member
+from .leadership import LibraryMember, Member
 from .node_caller import NodeCaller
 from .release_checks import ReleaseChecks
 from .running import RunningNode
@@ -37,6 +37,7 @@ async def run_maintenance(
     unreported: UnreportedTime | None,
 ) -> None:
     """Runs the background work until the node stops."""
+    raft = LibraryMember(raft, caller.begun)
     spawn = node.tasks.spawn
     tasks = [
         spawn("size_monitor", f"the size monitor of {node.name}", monitor_size(node, machine)),

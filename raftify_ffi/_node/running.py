@@ -28,6 +28,7 @@ from .._model.task_reports import TaskReports
 from .._telemetry.histograms import Durations, Measures
 from .._telemetry.metrics import Disk, metrics_of
 from .._util.latch import Latch
+from .leader_jobs import LeaderJobs
 from .stop_state import StopState
 
 P = ParamSpec("P")
@@ -72,6 +73,7 @@ class RunningNode:
         self.readers: Readers | None = None
 
         self.events = EventHub(self.home)
+        self.leader_jobs = LeaderJobs()
         self.measures = Measures()
         #: Set when a command is applied or an event occurs.
         self.progress = asyncio.Event()

@@ -97,6 +97,8 @@ def metrics_of(
     ]
     page.add("slow_member_delay_seconds", "gauge", "The delay of each member that is much slower than a voter.", slow)
     page.gauge("overloaded", "Whether the node has rejected a call for overload in the last 5 s.", status.overloaded)
+    text = "Whether the node has kept rejecting calls with ordinary deadlines for 5 s."
+    page.gauge("sustained_overload", text, status.sustained_overload)
     text = "Number of calls that waited behind other work until shortly before their deadline."
     page.counter("overload_timeouts_total", text, status.overload_timeouts)
     page.gauge("term", "The node's current term.", status.term)

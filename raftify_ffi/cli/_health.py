@@ -65,7 +65,8 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     A node's certificate adds a warning when it is due for renewal, and is unhealthy once it has expired. So is an SQL
     transaction that has blocked other writers for longer than write_timeout, a write-ahead log that another
     process keeps above max_wal_bytes, and a background task that keeps failing, such as taking snapshots.
-    An overloaded cluster is unhealthy too, until 5 seconds after it last rejected a call.
+    A cluster that has kept rejecting calls for overload for 5 seconds is unhealthy too, unless only calls with a timeout
+    well below a second fail.
 
     The exit code is 0 if the cluster is healthy, 5 if it is not, and 3 if no node answers.
     """

@@ -367,7 +367,7 @@ class View:
         return [status.store_alarm for status in self.statuses if status.store_alarm]
 
     def _overload(self) -> list[str]:
-        nodes = sorted(status.node_id for status in self.statuses if status.overloaded)
+        nodes = sorted(status.node_id for status in self.statuses if status.sustained_overload)
         if not nodes:
             return []
         return [

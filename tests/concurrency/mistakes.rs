@@ -83,15 +83,13 @@ pub const MISTAKES: [Mistake; 19] = [
     Mistake {
         name: "answered_and_still_open",
         file: "capi/src/open_requests.rs",
-        changes: &[("            open.remove(&id);\n", "")],
+        changes: &[("        state.open.remove(&id);\n", "")],
     },
     Mistake {
         name: "answered_in_two_steps",
         file: "capi/src/open_requests.rs",
         changes: &[
-            ("        let mut open = self.lock();\n", ""),
-            ("if open.get(&id).is_some_and(", "if self.lock().get(&id).is_some_and("),
-            ("            open.remove(&id);\n", "            self.lock().remove(&id);\n"),
+            ("        state.open.remove(&id);\n", "        drop(state);\n        state = self.lock();\n        state.open.remove(&id);\n"),
         ],
     },
     Mistake {

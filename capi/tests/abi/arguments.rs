@@ -75,6 +75,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_apply_done(n, 1, null(), 0, e);
         raftify_apply_done_packed(n, 1, null(), 0, e);
         raftify_apply_told_packed(n, 1, null(), 0, e);
+        raftify_apply_told_timed(n, 1, null(), 0, 0, 0, e);
         raftify_skip_query(n, 1, e);
         raftify_apply_result(n, 1, 1, d, 1, e);
         raftify_apply_doubtful(n, 1, 1, e);

@@ -443,10 +443,11 @@ impl Ranking {
         let is_preferred = voter.priority > local.config.priority
             && !report.has_stepped_down
             && self.requested_term != consensus.term();
+        let is_far_behind = self.lag.duration >= max_lag(local) && !self.is_delayed_by_job(local);
 
         let reason = match self.lasting_delay(local).filter(is_faster) {
             Some(delay) => Reason::Slow(delay),
-            None if self.lag.duration >= max_lag(local) && self.is_steadily_ahead(local, voter) => Reason::FarBehind,
+            None if is_far_behind && self.is_steadily_ahead(local, voter) => Reason::FarBehind,
             None if is_preferred => Reason::Priority,
             None => return None,
         };
@@ -455,13 +456,22 @@ impl Ranking {
 
     /// Returns this node's delay if it is still slow, and has been so for longer than it may hang.
     fn lasting_delay(&self, local: &Local) -> Option<Delay> {
-        let delay = self.delays.delay()?;
+        // A handover would cancel the job, which may be what delays the application.
+        let delay = match local.config.leader_job {
+            true => self.delays.current_host_delay(SLOW_DELAY_MS)?,
+            false => self.delays.current_delay(SLOW_DELAY_MS)?,
+        };
         let tolerated = match delay.cause() {
             DelayCause::Disk => micros(local.config.hung_write_after()),
             DelayCause::Application | DelayCause::Process => hung_program(local),
         };
-        let is_still_slow = self.delays.latest() / 1000 > SLOW_DELAY_MS;
-        (is_still_slow && has_lasted(local, self.slow_since, tolerated.saturating_sub(DETECTION_US))).then_some(delay)
+        has_lasted(local, self.slow_since, tolerated.saturating_sub(DETECTION_US)).then_some(delay)
+    }
+
+    /// Whether this leader's application runs a job, and is what its work waits for.
+    fn is_delayed_by_job(&self, local: &Local) -> bool {
+        let is_of_application = |it: Delay| it.cause() == DelayCause::Application && it.median_ms > SLOW_DELAY_MS;
+        local.config.leader_job && self.delays.delay().is_some_and(is_of_application)
     }
 
     /// Whether a voter has applied what this leader is waiting for, and has been working for a while.

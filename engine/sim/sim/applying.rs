@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use raftify_core::types::log_state::SnapshotMeta;
-use raftify_core::types::machine::{MachineAnswer, MachineRequest};
+use raftify_core::types::machine::{BatchTime, MachineAnswer, MachineRequest};
 use raftify_core::types::prepare::{PrepareMode, PrepareVerdict};
 use raftify_core::types::request::{Completion, Reply};
 use raftify_core::SnapshotFile;
@@ -28,7 +28,11 @@ impl World {
         let delay = skewed(self.draws.machine(at.0), low, high);
         let slow = self.hosts.get(&at.0).map_or((0, 0), |h| h.slow_machine);
         let slow = if self.now < slow.1 { slow.0 } else { 0 };
-        self.after(delay + slow + self.cost_of_next_batch(at), Event::Machine(at));
+        let run_time = delay + slow + self.cost_of_next_batch(at);
+        if let Some(life) = self.life(at) {
+            life.run_time = run_time;
+        }
+        self.after(run_time, Event::Machine(at));
     }
 
     fn cost_of_next_batch(&self, at: Place) -> u64 {
@@ -252,7 +256,9 @@ impl World {
         let delay = skewed(self.draws.machine(at.0), low, high);
         let now = self.now;
         let Some(life) = self.life(at) else { return };
-        life.inbox.push_back((answer, told));
+        let is_batch = matches!(answer, MachineAnswer::Applied { .. } | MachineAnswer::AppliedAndTold { .. });
+        let time = is_batch.then_some(BatchTime { duration: life.run_time, run_time: life.run_time });
+        life.inbox.push_back((answer, told, time));
         life.inbox_until = life.inbox_until.max(now + delay);
         let when = life.inbox_until;
         self.schedule(when, Event::Answered(at));
@@ -260,7 +266,8 @@ impl World {
 
     pub fn answered(&mut self, at: Place) {
         let Some(life) = self.life(at) else { return };
-        let Some((answer, told)) = life.inbox.pop_front() else { return };
+        let Some((answer, told, time)) = life.inbox.pop_front() else { return };
+        time.into_iter().for_each(|time| life.core.note_batch_time(time));
         life.core.machine_answer(answer);
         life.told.extend(told);
         self.wake(at);

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raftify_core::types::cluster::ClusterState;
-use raftify_core::types::machine::MachineAnswer;
+use raftify_core::types::machine::{BatchTime, MachineAnswer};
 use raftify_core::types::machine_version::MachineVersion;
 use raftify_core::types::request::Ticket;
-use raftify_core::Core;
+use raftify_core::{Config, Core};
 
 use super::act::Act;
 use super::disk::{Disk, Image};
@@ -125,7 +125,10 @@ pub struct Life {
     pub restored: bool,
     /// Answers of the state machine on their way to the core. Each has the requests whose results
     /// the machine's side has given out.
-    pub inbox: VecDeque<(MachineAnswer, Vec<u64>)>,
+    pub inbox: VecDeque<(MachineAnswer, Vec<u64>, Option<BatchTime>)>,
+    /// How long the state machine's current request runs, without any wait for its application.
+    pub run_time: u64,
+    pub config: Config,
     pub inbox_until: u64,
     /// Requests of which the core has heard that their results were given out. They end with the
     /// next poll.

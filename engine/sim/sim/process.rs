@@ -125,7 +125,7 @@ impl World {
         });
         let founders = host.founding.members().iter().map(|m| (m.id, m.addr.clone()));
         let options = CoreOptions {
-            config,
+            config: config.clone(),
             node_id: id,
             addr: host.addr.clone(),
             initial: founders.filter(|_| log.identity.digest != 0).collect(),
@@ -183,6 +183,8 @@ impl World {
             positions: (0, 0, 0, 0),
             restored: false,
             inbox: VecDeque::new(),
+            run_time: 0,
+            config,
             inbox_until: 0,
             told: Vec::new(),
         });

@@ -1,6 +1,7 @@
 //! Sends the requests of clients to nodes, and looks up their results.
 
-use raftify_core::types::request::{AdminCommand, Reply, Request, Token};
+use raftify_core::types::budget::Account;
+use raftify_core::types::request::{AdminCommand, InSession, Reply, Request, Token};
 use raftify_core::{Core, Error};
 
 use super::client_state::{Op, Pending, Retry};
@@ -67,6 +68,40 @@ impl World {
             self.oracle.session_order.member_issues(command, self.place(node)?);
         }
         Some(token)
+    }
+
+    /// Proposes a command as [`World::propose`] does, on a client's connection and possibly in its session.
+    pub fn propose_for(&mut self, client: &Account, id: u64, place: Option<InSession>) -> Option<(Token, u64)> {
+        self.clients.next_scripted += 1;
+        let command = SCRIPTED + self.clients.next_scripted;
+        let data = machine::encode(command, 0).into();
+        let request = match place {
+            Some(place) => Request::ProposeInSession(place, data),
+            None => Request::Propose(data),
+        };
+        let op = Op::Propose(Retry::of(id, command, 0, None, 0));
+        let token = self.ask_by(id, op, None, |core, token| core.submit_for(client, token, request, None))?;
+        self.oracle.history.write(command);
+        Some((token, command))
+    }
+
+    /// Gives up these calls at a node, where the connections of `closed` have ended.
+    pub fn forget_calls(&mut self, id: u64, closed: &[Account], tokens: &[Token]) {
+        let Some(at) = self.place(id) else { return };
+        // A result that is on its way must not be taken for a stray one.
+        self.poll(at);
+        let gone = tokens.iter().copied().filter(|token| self.clients.pending.remove(token).is_some()).collect();
+        if let Some(life) = self.life(at) {
+            life.core.forget_clients(closed, &gone);
+        }
+        self.wake(at);
+    }
+
+    /// Changes a setting of a running node, as its application would.
+    pub fn change_setting(&mut self, id: u64, name: &str, value: &str) {
+        let life = self.place(id).and_then(|at| self.life(at)).expect("a running node");
+        life.config.change(name, value).expect("a valid setting");
+        life.core.set_config(life.config.clone());
     }
 
     pub(super) fn propose_batch(&mut self, node: u64, commands: std::ops::Range<u64>) -> Option<()> {

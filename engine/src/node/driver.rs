@@ -88,6 +88,8 @@ struct Driver {
     /// answer back.
     waiters: HashMap<Token, AnswerSlot>,
     next_token: Token,
+    /// The clients whose connections have ended during this turn.
+    closed_clients: Vec<Account>,
     /// The account for the queries of this node's own application.
     local_account: Account,
     /// The charges for this turn's command results. The clients' accounts have taken over by the end of the turn.
@@ -286,6 +288,7 @@ impl Driver {
             directory: opened.directory,
             waiters: HashMap::new(),
             next_token: FIRST_INTERNAL_TOKEN,
+            closed_clients: Vec::new(),
             local_account,
             charges: Vec::new(),
             joins: HashMap::new(),
@@ -401,6 +404,7 @@ impl Driver {
                     driver.input(input);
                 }
                 driver.current_tokens.clear();
+                driver.forget_closed_clients();
                 driver.tick();
                 driver.check_files_if_due();
                 driver.consider_end();
@@ -747,7 +751,7 @@ impl Driver {
             }
             status.leader_id = None;
             status.uptime = None;
-            status.overloaded = false;
+            (status.overloaded, status.sustained_overload) = (false, false);
             status.failing_tasks.clear();
             status.slow_members.clear();
             for peer in status.peers.values_mut() {

@@ -19,7 +19,7 @@ use crate::disk::DiskUsage;
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::LostFile;
-use crate::machine::{MachineAnswer, Outcome};
+use crate::machine::{BatchTime, MachineAnswer, Outcome};
 use crate::request::{Completion, Request, Ticket, Timeout, Token};
 use crate::tasks::TaskOutcome;
 
@@ -73,6 +73,8 @@ pub(crate) enum Input {
     Answer(MachineAnswer),
     /// An answer with a result that counts against the reply budget.
     ChargedAnswer(MachineAnswer, Option<Charge>),
+    /// The answer to a batch of commands.
+    TimedAnswer(MachineAnswer, BatchTime),
     /// The state machine's answer to the query with this number.
     QueryAnswered(u64, Outcome, Option<Charge>),
     /// A client has read a reply, so the reply budget may have room for a waiting query.
@@ -197,6 +199,7 @@ impl Inbox {
             Input::Close(_)
                 | Input::Answer(_)
                 | Input::ChargedAnswer(..)
+                | Input::TimedAnswer(..)
                 | Input::QueryAnswered(..)
                 | Input::SnapshotWhole { .. }
                 | Input::SnapshotDone { .. }

@@ -40,7 +40,7 @@ use tokio::sync::mpsc;
 use crate::budget::ResultKind;
 use crate::config::Config;
 use crate::error::{Error, ErrorCode, Result};
-use crate::machine::{EarlyResult, MachineAnswer, Outcome};
+use crate::machine::{BatchTime, EarlyResult, MachineAnswer, Outcome};
 use crate::request::{Request, Ticket, Timeout, Token, FIRST_INTERNAL_TOKEN, MAX_ANSWER};
 use crate::status::Status;
 use crate::sys::locks::lock;
@@ -215,6 +215,12 @@ impl Node {
     pub fn answer(&self, answer: MachineAnswer) -> Result<()> {
         self.check_process()?;
         self.0.inbox.send(Input::Answer(answer))
+    }
+
+    /// Passes on the answer to a batch of commands, from a state machine that may have had to wait for its application.
+    pub fn answer_batch(&self, answer: MachineAnswer, time: BatchTime) -> Result<()> {
+        self.check_process()?;
+        self.0.inbox.send(Input::TimedAnswer(answer, time))
     }
 
     /// Delivers the state machine's reply to query `id`. Does nothing if the caller is gone or has timed out.

@@ -63,6 +63,7 @@ impl NodeShared {
             shares: Vec::new(),
             slow_members: Vec::new(),
             overloaded: false,
+            sustained_overload: false,
             overload_timeouts: 0,
             failing_tasks: Vec::new(),
         };

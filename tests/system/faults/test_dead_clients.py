@@ -87,7 +87,8 @@ async def test_a_session_loses_no_write_when_its_connection_is_reset(tmp_path: P
             await node.reset_connections()
             await writes
 
-        assert await entries_of(leader) == numbers
+        # A write that is sent again may be applied after later ones.
+        assert sorted(await entries_of(leader)) == numbers
 
 
 @pytest.mark.deep
@@ -104,4 +105,6 @@ async def test_a_reset_between_members_drops_no_forwarded_write(tmp_path: Path, 
             await leader.reset_connections()
             await writes
 
-        assert await entries_of(leader.raft) == numbers
+        # A client may send its later writes straight to the leader.
+        entries = await entries_of(leader.raft)
+        assert (entries if sender == "application" else sorted(entries)) == numbers

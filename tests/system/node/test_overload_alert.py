@@ -17,7 +17,9 @@ def test_the_alert_fires_for_lasting_overload_but_not_for_a_spike(tmp_path: Path
     expected = [{"exp_labels": {"job": "lasting"}}]
     case = {
         "interval": "1m",
-        "input_series": [{"series": f'raftify_overloaded{{job="{job}"}}', "values": values[job]} for job in values],
+        "input_series": [
+            {"series": f'raftify_sustained_overload{{job="{job}"}}', "values": values[job]} for job in values
+        ],
         "alert_rule_test": [{"eval_time": "3m", "alertname": "Overloaded", "exp_alerts": expected}],
     }
     (tmp_path / "alerts.yml").write_text(rules)

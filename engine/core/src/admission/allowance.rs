@@ -4,20 +4,15 @@ use std::collections::BTreeMap;
 
 use super::backlog::{Caller, Traffic};
 use super::estimates::Work;
+use super::ramp::window_after;
 use super::AdmissionControl;
 use crate::clock::Micros;
 use crate::types::request::{Group, NO_GROUP};
 
 /// The next slice is admitted once less than this many are unapplied.
 const REFILL_SLICES: f64 = 1.4;
-/// New commands may cost far more than earlier ones. So only this many may be unapplied, plus [`RAMP_FACTOR`] for each
-/// one that was just in flight and applied. This holds for each caller, and for all together.
-const FIRST_BURST_COMMANDS: f64 = 16.0;
-const RAMP_FACTOR: f64 = 4.0;
-/// Beyond this many commands, each counts only half as much.
-const STEEP_RAMP_COMMANDS: f64 = 64.0;
-/// A command is exempt from that if its timeout is shorter than this many batches, which the ramp could use up.
-const RAMP_BATCHES: u64 = 8;
+/// A command is exempt from the ramp if its timeout is shorter than this many batches, which a trial could use up.
+const RAMP_BATCHES: u64 = 4;
 /// An admitted command must meet its deadline even if the work takes this much longer than estimated.
 const SAFETY_FACTOR: f64 = 1.5;
 /// Renewals go first until their recent work reaches this, which is about half of the capacity.
@@ -29,12 +24,11 @@ const USAGE_STEP: Work = 20_000.0;
 #[derive(Clone, Copy)]
 pub(crate) struct Candidate {
     pub caller: Caller,
+    pub arrived_at: Micros,
     /// The time that it had when it reached the leader, and the time that it has left.
     pub timeout: Option<Micros>,
     pub time_left: Option<Micros>,
     pub group: Group,
-    /// Whether its result comes from another node's state machine.
-    pub is_forwarded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,10 +50,23 @@ pub(crate) enum Turn {
     Heavy(u64),
 }
 
+/// The room in one window of the ramp.
+#[derive(Clone, Copy)]
+struct Window {
+    room: f64,
+    trial_passed_at: Micros,
+}
+
+impl Window {
+    fn holds_back(self, command: Candidate) -> bool {
+        self.room <= 0.0 && command.arrived_at >= self.trial_passed_at
+    }
+}
+
 struct CallerRoom {
     cost: Work,
     usage: Work,
-    ramp_room: f64,
+    window: Window,
     /// The group of the last command that has taken room.
     group: Group,
 }
@@ -72,7 +79,7 @@ pub(crate) struct Allowance<'a> {
     work_room: Work,
     /// The number of commands that the majority has room for.
     majority_room: f64,
-    ramp_room: f64,
+    window: Window,
     callers: BTreeMap<Caller, CallerRoom>,
 }
 
@@ -84,7 +91,7 @@ impl AdmissionControl {
             ahead: if self.is_leader_slow { 0.0 } else { self.backlog.unapplied_work - self.excused_work },
             work_room: self.work_room(),
             majority_room: self.majority_room(last_index),
-            ramp_room: self.ramp_room(Some(&self.backlog.total)),
+            window: self.window(Some(&self.backlog.total)),
             callers: BTreeMap::new(),
         }
     }
@@ -94,33 +101,30 @@ impl AdmissionControl {
     fn work_room(&self) -> Work {
         let slice = self.slice() as Work;
         let is_supplied = self.backlog.unapplied_work - self.excused_work >= REFILL_SLICES * slice;
-        if self.is_probing || (is_supplied && !self.is_leader_slow) {
+        if is_supplied && !self.is_leader_slow {
             0.0
-        } else if self.wants_probe() {
-            Work::MIN_POSITIVE
         } else {
             slice - self.backlog.uncommitted_work
         }
     }
 
     fn majority_room(&self, last_index: u64) -> f64 {
-        if !self.is_leader_slow && !self.majority.is_behind(self.now) {
-            return f64::INFINITY;
-        }
         let period = self.report_period();
-        let by_work = period.saturating_add(self.slice()) as Work / self.majority.pace.cost;
-        let by_ramp = FIRST_BURST_COMMANDS + RAMP_FACTOR * self.majority.applied_count.get(self.now, period);
-        by_work.min(by_ramp) - last_index.saturating_sub(self.majority.pace.index) as f64
+        let max_work = period.saturating_add(self.slice()) as Work;
+        if self.is_leader_slow {
+            self.majority.room_as_pacer(self.now, period, last_index, max_work)
+        } else {
+            self.majority.room_to_keep_up(self.now, last_index, max_work)
+        }
     }
 
-    fn ramp_room(&self, traffic: Option<&Traffic>) -> f64 {
-        if self.is_leader_slow || self.excused_work > 0.0 {
-            return f64::INFINITY;
-        }
-        let Some(traffic) = traffic else { return FIRST_BURST_COMMANDS };
-        let applied = traffic.proven_count(self.now, self.ramp_period());
-        let counted = (applied + applied.min(STEEP_RAMP_COMMANDS)) / 2.0;
-        FIRST_BURST_COMMANDS + RAMP_FACTOR * counted - traffic.unapplied_count as f64
+    fn window(&self, traffic: Option<&Traffic>) -> Window {
+        let room = match traffic {
+            _ if self.is_leader_slow || self.excused_work > 0.0 => f64::INFINITY,
+            Some(traffic) => traffic.window_room(self.now, self.ramp_period()),
+            None => window_after(0.0),
+        };
+        Window { room, trial_passed_at: traffic.map_or(0, |traffic| traffic.ramp.trial_passed_at) }
     }
 }
 
@@ -150,37 +154,27 @@ impl Allowance<'_> {
             let room = self.room_of(command.caller);
             let cost = room.cost;
             room.usage += cost;
-            room.ramp_room -= 1.0;
+            room.window.room -= 1.0;
             room.group = command.group;
 
             self.ahead += cost;
             self.work_room -= cost;
             self.majority_room -= 1.0;
-            self.ramp_room -= 1.0;
+            self.window.room -= 1.0;
         }
         decision
     }
 
-    /// The time that a command of this cost may need from now, with a margin.
-    fn time_needed(&self, cost: Work) -> Work {
-        let work = self.ahead + cost;
-        self.control.backlog.commit_latency.get() as Work + SAFETY_FACTOR * work
-    }
-
     /// Whether the work ahead of a command may make it miss its deadline. It then loses nothing by waiting in the queue,
     /// where it can still fail as not committed.
-    pub fn may_be_late(&mut self, command: Candidate) -> bool {
-        let cost = self.room_of(command.caller).cost;
-        self.may_exceed(command.time_left, cost)
-    }
-
-    fn may_exceed(&self, time_left: Option<Micros>, cost: Work) -> bool {
-        self.ahead > 0.0 && time_left.is_some_and(|left| self.time_needed(cost) > left as Work)
+    fn may_be_late(&self, time_left: Option<Micros>, cost: Work) -> bool {
+        let time_needed = self.control.backlog.commit_latency.get() as Work + SAFETY_FACTOR * (self.ahead + cost);
+        self.ahead > 0.0 && time_left.is_some_and(|left| time_needed > left as Work)
     }
 
     fn decide(&mut self, command: Candidate) -> Decision {
-        let Candidate { caller, timeout, time_left, group, is_forwarded } = command;
-        let CallerRoom { cost, ramp_room, group: last_group, .. } = *self.room_of(caller);
+        let Candidate { caller, timeout, time_left, group, .. } = command;
+        let CallerRoom { cost, window, group: last_group, .. } = *self.room_of(caller);
         if group != NO_GROUP && last_group == group {
             return Decision::Admit;
         }
@@ -192,15 +186,12 @@ impl Allowance<'_> {
             return Decision::Admit;
         }
 
-        let may_be_late = self.may_exceed(time_left, cost);
-        let catch_up = if is_forwarded || self.control.is_leader_slow { 0.0 } else { self.control.excused_work };
-        let awaits_catch_up =
-            catch_up > 0.0 && time_left.is_some_and(|left| self.time_needed(cost) + catch_up > left as Work);
+        let may_be_late = self.may_be_late(time_left, cost);
         let ramps = timeout.is_none_or(|timeout| timeout >= self.control.batch_delay().saturating_mul(RAMP_BATCHES));
 
-        if self.is_used_up() || may_be_late || (ramps && self.ramp_room <= 0.0) {
+        if self.is_used_up() || may_be_late || (ramps && self.window.holds_back(command)) {
             Decision::AllWait
-        } else if awaits_catch_up || (ramps && ramp_room <= 0.0) {
+        } else if ramps && window.holds_back(command) {
             Decision::CallerWaits
         } else {
             Decision::Admit
@@ -212,7 +203,7 @@ impl Allowance<'_> {
         self.callers.entry(caller).or_insert_with(|| CallerRoom {
             cost: control.backlog.cost(caller),
             usage: control.backlog.usage(control.now, caller),
-            ramp_room: control.ramp_room(control.backlog.traffic(caller)),
+            window: control.window(control.backlog.traffic(caller)),
             group: NO_GROUP,
         })
     }

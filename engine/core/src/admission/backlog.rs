@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::estimates::{MeanCost, RecentMax, RecentSum, UsualDuration, Work};
+use super::estimates::{MeanCost, RecentSum, UsualDuration, Work};
+use super::ramp::{is_as_expected, Ramp};
 use crate::clock::Micros;
 use crate::types::cluster::NodeId;
 
@@ -12,9 +13,6 @@ const FIRST_COST: Work = 1000.0;
 const USAGE_PERIOD_US: Micros = 2_000_000;
 /// The depth is only tracked for the logged commands of one caller.
 const ANY_DEPTH: u64 = u64::MAX;
-/// A batch restarts the ramp if it takes this long, and that many times its estimate.
-const MIN_OVERRUN_WORK: Work = 500_000.0;
-const OVERRUN_FACTOR: f64 = 4.0;
 /// How often idle callers are forgotten.
 const CLEANUP_INTERVAL_US: Micros = 30_000_000;
 
@@ -37,9 +35,7 @@ pub(super) struct Traffic {
     pub cost: MeanCost,
     usage: RecentSum,
     pub unapplied_count: u64,
-    applied_count: RecentSum,
-    /// The most commands that were unapplied when one of those was logged, including itself.
-    depth: RecentMax,
+    pub ramp: Ramp,
 }
 
 impl Traffic {
@@ -47,9 +43,9 @@ impl Traffic {
         self.usage.get(now, USAGE_PERIOD_US)
     }
 
-    /// How many commands were just in flight together and applied. Many sequential calls say little about a burst.
-    pub fn proven_count(&self, now: Micros, period: Micros) -> f64 {
-        self.applied_count.get(now, period).min(self.depth.get(now, period))
+    /// How many more commands fit in the ramp's window.
+    pub fn window_room(&self, now: Micros, period: Micros) -> f64 {
+        self.ramp.window(now, period) - self.unapplied_count as f64
     }
 
     fn logged(&mut self, now: Micros, count: u64, work: Work) {
@@ -57,10 +53,8 @@ impl Traffic {
         self.usage.add(now, USAGE_PERIOD_US, work);
     }
 
-    fn applied(&mut self, now: Micros, period: Micros, count: u64, depth: u64, work: Option<Work>) {
-        self.depth.add(now, period, depth as f64);
+    fn applied(&mut self, now: Micros, count: u64, work: Option<Work>) {
         self.unapplied_count = self.unapplied_count.saturating_sub(count);
-        self.applied_count.add(now, period, count as f64);
         if let Some(work) = work {
             self.cost.add(now, work, count);
         }
@@ -76,6 +70,8 @@ struct Run {
     cost: Work,
     /// The caller's unapplied commands before the first entry, when that was logged.
     ahead: u64,
+    /// Whether its append has filled a window of the ramp.
+    is_trial: bool,
 }
 
 impl Run {
@@ -126,24 +122,29 @@ impl Backlog {
         self.callers.values_mut().for_each(|traffic| traffic.usage = RecentSum::default());
     }
 
-    /// Records the commands of one append, with their indexes.
-    pub fn logged(&mut self, now: Micros, commands: impl Iterator<Item = (u64, Caller)>) {
+    /// Records the commands of one append, with their indexes. `period` is that of the ramp.
+    pub fn logged(&mut self, now: Micros, period: Micros, commands: impl Iterator<Item = (u64, Caller)>) {
+        let earlier_runs = self.unapplied.len();
+        let mut fills_window = false;
         let mut commands = commands.peekable();
         let mut append = Append { last_index: 0, at: now, work: 0.0 };
         while let Some((first_index, caller)) = commands.next() {
             let ahead = self.traffic(caller).map_or(0, |traffic| traffic.unapplied_count);
-            let mut run = Run { caller, first_index, count: 1, cost: self.cost(caller), ahead };
+            let mut run = Run { caller, first_index, count: 1, cost: self.cost(caller), ahead, is_trial: false };
             while commands.next_if_eq(&(first_index.saturating_add(run.count), caller)).is_some() {
                 run.count = run.count.saturating_add(1);
             }
 
-            self.callers.entry(caller).or_default().logged(now, run.count, run.work());
-            self.total.logged(now, run.count, run.work());
+            for traffic in [self.callers.entry(caller).or_default(), &mut self.total] {
+                traffic.logged(now, run.count, run.work());
+                fills_window |= traffic.window_room(now, period) <= 0.0;
+            }
             self.unapplied.push_back(run);
             append.last_index = first_index.saturating_add(run.count).saturating_sub(1);
             append.work += run.work();
         }
 
+        self.unapplied.iter_mut().skip(earlier_runs).for_each(|run| run.is_trial = fills_window);
         if append.last_index > 0 {
             self.unapplied_work += append.work;
             self.uncommitted_work += append.work;
@@ -155,7 +156,8 @@ impl Backlog {
     pub fn answered(&mut self, now: Micros, period: Micros, caller: Caller, work: Work) {
         for traffic in [self.callers.entry(caller).or_default(), &mut self.total] {
             traffic.logged(now, 1, work);
-            traffic.applied(now, period, 1, ANY_DEPTH, Some(work));
+            traffic.applied(now, 1, Some(work));
+            traffic.ramp.widen(now, period, 1, ANY_DEPTH);
         }
         self.forget_idle_callers(now);
     }
@@ -173,28 +175,28 @@ impl Backlog {
     }
 
     /// Removes the commands up to `index`, and divides the `measured` work among their callers. `period` is that of
-    /// [`Traffic::applied_count`]. Returns the work that had been estimated.
+    /// the ramp. Returns the work that had been estimated.
     pub fn applied(&mut self, now: Micros, period: Micros, index: u64, measured: Option<Work>) -> Work {
         let runs = self.take_runs(index);
         if runs.is_empty() {
             return 0.0;
         }
         let estimated: Work = runs.iter().map(Run::work).sum();
-        let count: u64 = runs.iter().map(|run| run.count).sum();
+        let is_expected = measured.is_none_or(|measured| is_as_expected(estimated, measured));
 
         for run in runs {
-            // If the estimates were far too low, they do not tell whose commands were slow.
-            let share = measured.map(|measured| {
-                let explained = measured.min(2.0 * estimated);
-                explained * run.work() / estimated + (measured - explained) * run.count as Work / count as Work
-            });
+            let share = measured.map(|measured| measured * run.work() / estimated);
             let depth = run.ahead.saturating_add(run.count);
-            self.callers.entry(run.caller).or_default().applied(now, period, run.count, depth, share);
-        }
-        self.total.applied(now, period, count, ANY_DEPTH, measured);
-        if measured.is_some_and(|work| work > MIN_OVERRUN_WORK.max(OVERRUN_FACTOR * estimated)) {
-            // The rest of the backlog was admitted on the same estimate, so nothing may join it.
-            self.total.applied_count = RecentSum::default();
+            for (traffic, depth) in [(self.callers.entry(run.caller).or_default(), depth), (&mut self.total, ANY_DEPTH)]
+            {
+                traffic.applied(now, run.count, share);
+                if is_expected {
+                    traffic.ramp.widen(now, period, run.count, depth);
+                }
+                if is_expected && run.is_trial {
+                    traffic.ramp.trial_passed_at = now;
+                }
+            }
         }
         self.unapplied_work = if self.unapplied.is_empty() { 0.0 } else { self.unapplied_work - estimated };
         self.forget_idle_callers(now);

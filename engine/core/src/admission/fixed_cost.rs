@@ -1,4 +1,4 @@
-//! Tells a cost per batch, such as a sync or a busy event loop, from a cost per command.
+//! Tells a cost per batch, such as a sync, from a cost per command.
 //!
 //! With one command in each batch, the two look the same. Mistaking the first for the second would keep batches small,
 //! and so cause the overload that admission is meant to handle.
@@ -7,17 +7,14 @@ use super::estimates::{UsualDuration, Work};
 use super::meter::Sample;
 use crate::clock::Micros;
 
-/// The least time between two commands that are admitted alone, to be timed.
-const PROBE_INTERVAL_US: Micros = 500_000;
-/// A batch counts as at least its duration divided by 2 to the power of this.
-const MAX_CONFIDENCE: i32 = 4;
+/// A batch counts as at least its duration divided by 4 to the power of this.
+const MAX_CONFIDENCE: i32 = 2;
 
 #[derive(Default)]
 pub(super) struct FixedCost {
     single_duration: UsualDuration,
     /// Rises with each batch whose further commands took hardly any time, and falls with each longer batch.
     confidence: i32,
-    next_probe_at: Micros,
 }
 
 impl FixedCost {
@@ -26,22 +23,11 @@ impl FixedCost {
         self.single_duration.get()
     }
 
-    pub fn is_probe_due(&self, now: Micros) -> bool {
-        now >= self.next_probe_at
-    }
-
-    pub fn probe_sent(&mut self, now: Micros, commit_latency: Micros) {
-        // A probe may leave the state machine idle for one commit, and may waste one batch.
-        let spacing = commit_latency.saturating_mul(20).saturating_add(self.single_duration().saturating_mul(2));
-        let interval = PROBE_INTERVAL_US.saturating_add(spacing);
-        self.next_probe_at = now.saturating_add(interval);
-    }
-
     /// Returns the part of a batch's duration that is due to its commands.
     pub fn work_of(&mut self, sample: &Sample) -> Work {
         let duration = sample.duration as Work;
         if duration >= 1.5 * self.single_duration() as Work {
-            self.confidence = self.confidence.saturating_sub(2).max(0);
+            self.confidence = self.confidence.saturating_sub(1).max(0);
         } else if sample.count > 1 {
             self.confidence = self.confidence.saturating_add(1).min(MAX_CONFIDENCE);
         }
@@ -50,6 +36,6 @@ impl FixedCost {
             1 => self.single_duration.add(sample.duration),
             _ => self.single_duration.limit_to(sample.latency),
         }
-        (duration - self.single_duration() as Work).max(duration * 0.5f64.powi(self.confidence))
+        (duration - self.single_duration() as Work).max(duration * 0.25f64.powi(self.confidence))
     }
 }

@@ -1,95 +1,156 @@
 //! Compares the leader's state machine with those of the other voters, from their reports.
 //!
-//! Reports are up to a tick old. So the leader goes by its own progress, unless the majority's clearly differs.
+//! The leader goes by its own progress, with two exceptions. If it is slow, the majority sets the pace. And if the
+//! majority needs longer to run the commands, the leader admits a little less than they can run.
+
+use std::collections::BTreeMap;
 
 use super::estimates::{RecentSum, Work};
-use super::SLICE_US;
+use super::ramp::window_after;
+use super::{CATCH_UP_SHARE, SLICE_US};
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
+use crate::types::cluster::NodeId;
+use crate::types::member_report::MemberReport;
 
-/// The leader is slow once its commands have cost this many times the majority's for [`STEADY_US`].
+/// The leader is slow once its commands have taken this many times as long as the majority's for [`SLOW_AFTER_US`].
 const SLOW_FACTOR: f64 = 3.0;
-/// How long that takes, and for how long a majority that has fallen behind sets the pace.
-const STEADY_US: Micros = 2_000_000;
-/// Costs within this factor count as equal.
-const SIMILAR_FACTOR: f64 = 1.5;
+const SLOW_AFTER_US: Micros = 2_000_000;
 
-/// How far a state machine has got, and the mean cost of its commands.
+/// How far a state machine has got, and how long its recent commands took on average.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Pace {
     pub index: u64,
-    pub cost: Work,
+    /// Including the time for which the application interrupted their batches.
+    pub duration: Work,
+    pub run_time: Work,
 }
 
 impl Pace {
-    /// Returns the pace that at least half of the working voters keep. One that is paused or on an older release counts
-    /// as no slower than the leader, so a single slow follower never sets the pace.
-    pub fn of_majority(local: &Local, consensus: &Consensus, peers: &PeerTable, own: Pace) -> Pace {
-        let pace_of = |id| match peers.report(id) {
-            _ if id == local.id => Some(own),
-            _ if !peers.is_available(local, consensus, id) => None,
-            None => Some(own),
-            Some(report) if !report.can_serve => None,
-            Some(report) if report.command_ns == 0 => Some(Pace { index: own.index.max(report.applied_index), ..own }),
-            Some(report) => Some(Pace { index: report.applied_index, cost: report.command_ns as Work / 1000.0 }),
-        };
-        let mut paces: Vec<Pace> = local.cluster.voters.iter().copied().filter_map(pace_of).collect();
-        let middle = paces.len() / 2;
+    fn of(report: &MemberReport) -> Pace {
+        // Release 0.7.0 reports only the duration.
+        let run_ns = if report.run_ns > 0 { report.run_ns } else { report.command_ns };
+        Pace { index: report.applied_index, duration: report.command_ns as Work / 1e3, run_time: run_ns as Work / 1e3 }
+    }
 
+    /// Returns the pace that at least half of these keep.
+    fn median(mut paces: Vec<Pace>) -> Option<Pace> {
+        let middle = paces.len() / 2;
         paces.sort_by_key(|pace| pace.index);
-        let index = paces.get(middle).unwrap_or(&own).index;
-        paces.sort_by(|a, b| b.cost.total_cmp(&a.cost));
-        Pace { index, cost: paces.get(middle).unwrap_or(&own).cost }
+        let index = paces.get(middle)?.index;
+        paces.sort_by(|a, b| b.duration.total_cmp(&a.duration));
+        let duration = paces.get(middle)?.duration;
+        paces.sort_by(|a, b| b.run_time.total_cmp(&a.run_time));
+        Some(Pace { index, duration, run_time: paces.get(middle)?.run_time })
+    }
+}
+
+/// Where the majority would be if it had done nothing but run commands. Time that it has lost to anything else is made
+/// up from a share of its capacity, and delays no caller.
+#[derive(Default)]
+struct Schedule {
+    index: f64,
+    at: Micros,
+}
+
+impl Schedule {
+    fn index_at(&self, now: Micros, run_time: Work) -> f64 {
+        self.index + now.saturating_sub(self.at) as Work * (1.0 - CATCH_UP_SHARE) / run_time
     }
 }
 
 #[derive(Default)]
 pub(super) struct Majority {
-    pub pace: Pace,
-    pub applied_count: RecentSum,
-    /// An index that the leader has applied, and when the majority must have reported it.
-    due: (u64, Micros),
-    behind_until: Micros,
+    pace: Pace,
+    /// For each voter, its start number and the last index of the log when this leader first heard of that start.
+    replay_ends: BTreeMap<NodeId, (u64, u64)>,
+    applied_count: RecentSum,
+    schedule: Schedule,
+    is_behind_schedule: bool,
     faster_since: Option<Micros>,
 }
 
 impl Majority {
     /// `period` is the time within which a voter that keeps up applies an entry and reports it.
-    pub fn update(&mut self, now: Micros, period: Micros, pace: Pace, own: Pace) {
+    pub fn observe(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, period: Micros, own: Pace) {
+        let now = local.now;
+        self.replay_ends.retain(|id, _| local.cluster.is_voter(*id));
+        let paces = local.cluster.voters.iter().filter_map(|id| self.pace_of(local, consensus, peers, *id, own));
+        let pace = Pace::median(paces.collect()).unwrap_or(own);
+
+        let applied_count = pace.index.saturating_sub(self.pace.index);
         if self.pace.index > 0 {
-            self.applied_count.add(now, period, pace.index.saturating_sub(self.pace.index) as f64);
+            self.applied_count.add(now, period, applied_count as f64);
         }
         self.pace = pace;
 
-        // Slower voters report in time while they set the pace, so that does not show that they would keep up.
-        let lag = own.index.saturating_sub(pace.index) as Work * pace.cost;
-        if self.is_behind(now) && pace.cost > own.cost && lag >= SLICE_US as Work {
-            self.behind_until = now.saturating_add(STEADY_US);
+        // Only the end of a batch shows what its commands have cost, so the schedule is provisional until then.
+        let last_index = consensus.last_index();
+        if applied_count > 0 || pace.index >= last_index {
+            let index = self.schedule.index_at(now, pace.run_time).max(pace.index as f64);
+            self.schedule = Schedule { index: index.min(last_index as f64), at: now };
         }
+        let lag = own.index as f64 - self.schedule.index_at(now, pace.run_time);
+        self.is_behind_schedule = lag * pace.run_time >= SLICE_US as Work;
 
-        // Voters that have caught up and are no slower only seemed behind, because they report whole batches.
-        if pace.index >= own.index && pace.cost <= SIMILAR_FACTOR * own.cost {
-            self.behind_until = 0;
-        }
-
-        let (due_index, due_at) = self.due;
-        if pace.index >= due_index {
-            self.due = (own.index, now.saturating_add(period));
-        } else if now >= due_at {
-            self.behind_until = now.saturating_add(STEADY_US);
-        }
-
-        let is_faster = own.cost > SLOW_FACTOR * pace.cost;
+        let is_faster = own.duration > SLOW_FACTOR * pace.duration;
         self.faster_since = is_faster.then(|| self.faster_since.unwrap_or(now));
     }
 
-    pub fn is_behind(&self, now: Micros) -> bool {
-        now < self.behind_until
+    /// Returns `None` for a voter that does not work. One that is paused, replays its log or runs an older release
+    /// counts as no slower than the leader.
+    fn pace_of(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        id: NodeId,
+        own: Pace,
+    ) -> Option<Pace> {
+        if id == local.id {
+            return Some(own);
+        }
+        if !peers.is_available(local, consensus, id) {
+            return None;
+        }
+        let Some(report) = peers.report(id) else { return Some(own) };
+
+        let (start, replay_end) = self.replay_ends.entry(id).or_default();
+        if *start != report.start {
+            (*start, *replay_end) = (report.start, consensus.last_index());
+        }
+        let is_timed = report.command_ns > 0 && report.applied_index > *replay_end;
+        let pace = if is_timed { Pace::of(report) } else { Pace { index: own.index.max(report.applied_index), ..own } };
+        report.can_serve.then_some(pace)
+    }
+
+    pub fn index(&self) -> u64 {
+        self.pace.index
+    }
+
+    /// Whether the majority has needed longer than the leader to run the recent commands.
+    pub fn is_behind_schedule(&self) -> bool {
+        self.is_behind_schedule
     }
 
     pub fn is_much_faster(&self, now: Micros) -> bool {
-        self.faster_since.is_some_and(|since| now.saturating_sub(since) >= STEADY_US)
+        self.faster_since.is_some_and(|since| now.saturating_sub(since) >= SLOW_AFTER_US)
+    }
+
+    /// The number of commands that may follow `last_index` before the majority is `max_work` behind its schedule.
+    pub fn room_to_keep_up(&self, now: Micros, last_index: u64, max_work: Work) -> f64 {
+        if !self.is_behind_schedule {
+            return f64::INFINITY;
+        }
+        let lag = last_index as f64 - self.schedule.index_at(now, self.pace.run_time);
+        max_work / self.pace.run_time - lag.max(0.0)
+    }
+
+    /// The number of commands that may follow `last_index` if the majority's backlog replaces the leader's.
+    pub fn room_as_pacer(&self, now: Micros, period: Micros, last_index: u64, max_work: Work) -> f64 {
+        let max_count = window_after(self.applied_count.get(now, period)).min(max_work / self.pace.duration);
+        max_count - last_index.saturating_sub(self.pace.index) as f64
     }
 }

@@ -1,9 +1,12 @@
-//! Times this node's state machine, from when it gets each batch and when it has applied it.
+//! Times this node's state machine, from when it gets each batch, when it has applied it, and what it reports.
 
 use std::collections::VecDeque;
 
-use super::estimates::{MeanCost, Work};
+use super::estimates::{MeanCost, RecentMax, Work};
+use super::fixed_cost::FixedCost;
+use super::majority::Pace;
 use crate::clock::Micros;
+use crate::types::machine::BatchTime;
 
 /// A batch has stalled after this long for each of its commands, unless the batch before was about as slow.
 const STALL_PER_COMMAND_US: Micros = 200_000;
@@ -11,6 +14,8 @@ const STALL_PER_COMMAND_US: Micros = 200_000;
 const MAX_STALL_US: Micros = 1_200_000;
 /// A batch that has reported progress this often is not slow because of one command.
 const MANY_PROGRESS_REPORTS: u32 = 3;
+/// A wait for the application is remembered for one to two of these periods, or until the next batch.
+const WAIT_PERIOD_US: Micros = 2_000_000;
 
 /// Returns for how long a batch without progress counts as load. Further time is put down to one slow command or a pause.
 pub(super) fn stall_limit(count: u64, previous_duration: Micros) -> Micros {
@@ -27,7 +32,7 @@ struct Batch {
 /// The batches that have been applied since the last observation.
 pub(super) struct Sample {
     pub count: u64,
-    /// The time that they took, without pauses and stalls.
+    /// The time that they took, without pauses, stalls and the wait for the application to begin them.
     pub duration: Micros,
     /// The time since the first of them was queued.
     pub latency: Micros,
@@ -54,7 +59,12 @@ pub(crate) struct MachineMeter {
     observed_at: Micros,
     finished_at: Micros,
     was_paused: bool,
-    cost: MeanCost,
+    /// What the state machine has reported about the batches since the last observation.
+    reported: Option<BatchTime>,
+    waits: RecentMax,
+    duration: MeanCost,
+    run_time: MeanCost,
+    fixed_run_time: FixedCost,
 }
 
 impl MachineMeter {
@@ -63,6 +73,13 @@ impl MachineMeter {
         if count > 0 {
             self.batches.push_back(Batch { last_index, count, queued_at: now });
         }
+    }
+
+    /// Records the times of the batch that the state machine is about to answer.
+    pub fn note_batch_time(&mut self, time: BatchTime) {
+        let sum = self.reported.get_or_insert_default();
+        sum.duration = sum.duration.saturating_add(time.duration);
+        sum.run_time = sum.run_time.saturating_add(time.run_time);
     }
 
     /// Advances the clock, and returns how much of the elapsed time counts as load.
@@ -103,10 +120,20 @@ impl MachineMeter {
         let count = self.batches.drain(..finished).map(|batch| batch.count).sum();
 
         let load = std::mem::take(&mut self.progress).load;
-        let duration = self.running_for.min(stall_limit(count, self.previous_duration)).max(load);
-        self.previous_duration = std::mem::take(&mut self.running_for);
+        let elapsed = std::mem::take(&mut self.running_for);
+        let limit = elapsed.min(stall_limit(count, self.previous_duration)).max(load);
+        self.previous_duration = elapsed;
         self.finished_at = now;
-        self.cost.add(now, duration as Work, count);
+
+        let reported = self.reported.take().unwrap_or(BatchTime { duration: elapsed, run_time: elapsed });
+        self.waits.add(now, WAIT_PERIOD_US, elapsed.saturating_sub(reported.duration) as f64);
+
+        let run_time = reported.run_time.min(limit);
+        let work = self.fixed_run_time.work_of(&Sample { count, duration: run_time, latency: run_time });
+        self.run_time.add(now, work, count);
+
+        let duration = reported.duration.min(limit);
+        self.duration.add(now, duration as Work, count);
         Some(Sample { count, duration, latency })
     }
 
@@ -120,12 +147,31 @@ impl MachineMeter {
         self.finished_at
     }
 
-    pub(super) fn cost(&self) -> Option<Work> {
-        self.cost.get()
+    /// The longest that the latest batches have waited for the application.
+    pub(super) fn application_wait(&self) -> Micros {
+        self.waits.get(self.finished_at, WAIT_PERIOD_US) as Micros
     }
 
-    /// The mean cost of a command for this node's report, or 0 if it is unknown or the state machine is paused.
+    /// The mean duration of a command.
+    pub(super) fn cost(&self) -> Option<Work> {
+        self.duration.get()
+    }
+
+    pub(super) fn pace(&self, index: u64) -> Pace {
+        Pace { index, duration: self.duration.get().unwrap_or(1.0), run_time: self.run_time.get().unwrap_or(1.0) }
+    }
+
+    /// The mean duration of a command for this node's report, or 0 if it is unknown or the state machine is paused.
     pub fn command_ns(&self) -> u64 {
-        self.cost().filter(|_| !self.was_paused).map_or(0, |cost| (cost * 1000.0) as u64)
+        self.nanoseconds(&self.duration)
+    }
+
+    /// The same for the mean run time.
+    pub fn run_ns(&self) -> u64 {
+        self.nanoseconds(&self.run_time)
+    }
+
+    fn nanoseconds(&self, mean: &MeanCost) -> u64 {
+        mean.get().filter(|_| !self.was_paused).map_or(0, |cost| (cost * 1000.0) as u64)
     }
 }

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Safety does not depend on an estimate. One that is too high makes batches smaller, until they have corrected it.
-//! One that is too low lets in more work, up to the limit of the ramp.
+//! One that is too low lets in more work, up to the window of the `ramp`.
 
 mod allowance;
 mod backlog;
@@ -17,6 +17,8 @@ mod fixed_cost;
 mod groups;
 mod majority;
 mod meter;
+mod overload;
+mod ramp;
 
 use std::collections::BTreeMap;
 
@@ -32,8 +34,9 @@ pub(crate) use backlog::Caller;
 use estimates::Work;
 use fixed_cost::FixedCost;
 use groups::Groups;
-use majority::{Majority, Pace};
+use majority::Majority;
 use meter::{stall_limit, MachineMeter, Sample};
+use overload::OverloadStatus;
 
 /// The work that is admitted at a time, beyond what the fixed delays of a batch require.
 const SLICE_US: Micros = 100_000;
@@ -43,13 +46,8 @@ const MAX_COVERED_LATENCY_US: Micros = 1_000_000;
 const MIN_RESERVE: Work = 750_000.0;
 /// For how long all commands are admitted after one that could not wait.
 const SUSPENSION_US: Micros = 2_000_000;
-/// Commands are timed alone only if they seem to cost this much, and if their recent work adds up to that much.
-const MIN_PROBED_COST: Work = 2000.0;
-const MIN_PROBED_USAGE: Work = 500_000.0;
-/// The least share of its capacity with which a leader catches up after a pause.
+/// The least share of its capacity with which a state machine makes up for lost time.
 const CATCH_UP_SHARE: f64 = 0.125;
-/// For how long a node reports overload after it has rejected a call.
-const OVERLOAD_STATUS_US: Micros = 5_000_000;
 
 /// The start of a command's wait on the leader.
 #[derive(Clone, Copy, Debug)]
@@ -78,24 +76,6 @@ impl Arrival {
     }
 }
 
-/// What a node reports about overload.
-#[derive(Default)]
-pub(crate) struct OverloadStatus {
-    until: Micros,
-    /// The calls on this node that have failed for it.
-    pub timeouts: u64,
-}
-
-impl OverloadStatus {
-    pub fn note_rejection(&mut self, now: Micros) {
-        self.until = now.saturating_add(OVERLOAD_STATUS_US);
-    }
-
-    pub fn is_overloaded(&self, now: Micros) -> bool {
-        now < self.until
-    }
-}
-
 #[derive(Default)]
 pub(crate) struct AdmissionControl {
     pub meter: MachineMeter,
@@ -107,8 +87,6 @@ pub(crate) struct AdmissionControl {
     now: Micros,
     tick_interval: Micros,
     fixed_cost: FixedCost,
-    /// Whether a command that was admitted alone has yet to be committed. Others would join its batch.
-    is_probing: bool,
     /// A clock that runs while the state machines work through commands. Pauses, stalls and transactions stop it.
     load_time: Micros,
     /// Whether the majority is getting ahead of this leader, and so sets the pace alone.
@@ -139,16 +117,15 @@ impl AdmissionControl {
         let own_load = self.meter.advance(now, local.config.machine_paused);
         self.meter.note_progress(local.config.machine_progress);
         if !self.follows_transaction {
-            let load = if self.is_majority_loaded() { elapsed } else { own_load };
+            let load = if self.majority.is_behind_schedule() { elapsed } else { own_load };
             self.load_time = self.load_time.saturating_add(load);
         }
 
         self.backlog.committed(now, commit_index);
-        self.is_probing &= self.backlog.has_uncommitted();
         let measured = self.take_sample(applied_index).map(|sample| self.fixed_cost.work_of(&sample));
         let applied_work = self.backlog.applied(now, self.ramp_period(), applied_index, measured);
 
-        let majority_index = self.majority.pace.index;
+        let majority_index = self.majority.index();
         let has_stalled =
             self.meter.overdue_index(self.slice().saturating_mul(2)).is_some_and(|at| at <= majority_index);
         let is_slow = has_stalled || local.config.machine_paused || self.majority.is_much_faster(now);
@@ -161,10 +138,8 @@ impl AdmissionControl {
 
     /// Catches up with the members' reports, on a leader.
     pub fn observe_members(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, applied_index: u64) {
-        let own = Pace { index: applied_index, cost: self.meter.cost().unwrap_or(1.0) };
-        let pace = Pace::of_majority(local, consensus, peers, own);
         self.tick_interval = micros(local.config.tick_interval);
-        self.majority.update(local.now, self.report_period(), pace, own);
+        self.majority.observe(local, consensus, peers, self.report_period(), self.meter.pace(applied_index));
     }
 
     /// Returns the batches that the state machine has just finished, including their time in the prepare step.
@@ -176,29 +151,14 @@ impl AdmissionControl {
         Some(sample)
     }
 
-    fn is_majority_loaded(&self) -> bool {
-        self.majority.is_behind(self.now) && self.majority.applied_count.get(self.now, self.report_period()) > 0.0
-    }
-
     /// Records the commands of one append, with their indexes.
     pub fn logged(&mut self, now: Micros, commands: impl Iterator<Item = (u64, Caller, Group)>) {
-        let is_probe = self.wants_probe();
+        let period = self.ramp_period();
         let commands = commands.map(|(index, caller, group)| {
             self.groups.record(caller, group, Ok(()));
             (index, caller)
         });
-        self.backlog.logged(now, commands);
-        if is_probe && self.backlog.has_uncommitted() {
-            self.fixed_cost.probe_sent(now, self.backlog.commit_latency.get());
-            self.is_probing = true;
-        }
-    }
-
-    /// Whether to admit the next command alone. Batches that all have the same size would not reveal a fixed cost.
-    fn wants_probe(&self) -> bool {
-        let is_costly = self.backlog.total.cost.get().is_some_and(|cost| cost >= MIN_PROBED_COST);
-        let is_loaded = self.backlog.total.usage(self.now) >= MIN_PROBED_USAGE;
-        is_costly && is_loaded && !self.backlog.has_uncommitted() && self.fixed_cost.is_probe_due(self.now)
+        self.backlog.logged(now, period, commands);
     }
 
     /// Admits all commands for a while. Otherwise a member whose commands cannot wait would take all the room.
@@ -218,7 +178,7 @@ impl AdmissionControl {
     /// Notes that a logged command has missed its deadline on this leader. That is overload if too much was admitted.
     pub fn note_late_result(&mut self, now: Micros) {
         if self.meter.has_many_costly_commands() && !self.is_leader_slow {
-            self.status.note_rejection(now);
+            self.status.note_rejection(now, None);
         }
     }
 
@@ -316,7 +276,8 @@ impl AdmissionControl {
 
     /// The usual time to commit and apply one command.
     fn batch_delay(&self) -> Micros {
-        self.backlog.commit_latency.get().saturating_add(self.fixed_cost.single_duration())
+        let applying = self.meter.application_wait().saturating_add(self.fixed_cost.single_duration());
+        self.backlog.commit_latency.get().saturating_add(applying)
     }
 
     /// The time within which a voter that keeps up applies an entry and reports it.

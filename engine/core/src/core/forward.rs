@@ -56,8 +56,8 @@ impl Core {
         self.follow_leadership();
         let waiting = self.requests.uncommitted_bytes().saturating_add(self.prepare.held_bytes());
         self.observe_load();
-        let log = (self.consensus.last_index(), self.requests.uncommitted_bytes());
-        let route = self.prepare.route_forward(&self.local, &self.peers, &self.pipeline, log, from, &forward);
+        let route =
+            self.prepare.route_forward(&self.local, &self.peers, &self.pipeline, self.log_end(), from, &forward);
         let outcome = match route {
             _ if self.is_over_budget && waiting >= self.local.config.max_proposal_size => Err(Error::not_done(
                 ErrorCode::Overloaded,
@@ -138,9 +138,10 @@ impl Core {
         let count = entries.len() as u64;
         let at = if entries.is_empty() { None } else { self.append(entries) };
         if let Some((first, _)) = at {
+            let now = self.local.now;
             let command =
-                |(index, proposal)| forwarded_candidate(from, proposal).map(|it| (index, it.caller, it.group));
-            self.prepare.admission.logged(self.local.now, (first..).zip(&forward.proposals).filter_map(command));
+                |(index, proposal)| forwarded_candidate(from, proposal, now).map(|it| (index, it.caller, it.group));
+            self.prepare.admission.logged(now, (first..).zip(&forward.proposals).filter_map(command));
             self.commit_coalescer.note_proposer(&self.consensus, from, first.saturating_add(count).saturating_sub(1));
         }
         Ok(at)

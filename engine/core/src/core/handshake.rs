@@ -124,6 +124,7 @@ impl Core {
             self.review_left_behind(hello);
             self.peers.remember_peer(&self.local, &self.consensus, &mut self.out, hello);
             self.roll_calls.schedule_check();
+            self.member_ended(hello.node_id, Some(hello.start));
         } else if !matches!(verdict, Verdict::WrongNode) && !self.peers.is_known_rival(&self.local, hello.node_id) {
             self.peers.refuse_peer(&self.local, &mut self.out, hello.node_id, reason.clone());
         }

@@ -99,6 +99,7 @@ impl Core {
         }
         self.note_role();
         self.requests.expect_no_reply_from(peer);
+        self.member_ended(peer, None);
     }
 
     /// Gives up leadership before this node closes, so that the others need not wait for an election timeout. While

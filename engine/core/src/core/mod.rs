@@ -7,6 +7,7 @@ mod closing;
 mod cluster;
 mod committed;
 mod copies;
+mod departures;
 mod divergence;
 mod doubts;
 mod forward;

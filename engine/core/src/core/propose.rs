@@ -9,6 +9,7 @@ use crate::log_cache::entry_bytes;
 use crate::membership::change::Change;
 use crate::membership::propose::{plan_change, ChangePlan};
 use crate::own_entries::{OwnEntries, Planned};
+use crate::prepare::hold_or_log::LogEnd;
 use crate::requests::leader_transfer::Cause;
 use crate::requests::operation::Operation;
 use crate::requests::pending::RequestState;
@@ -91,14 +92,14 @@ impl Core {
         }
     }
 
+    pub(super) fn log_end(&self) -> LogEnd {
+        LogEnd { last_index: self.consensus.last_index(), uncommitted_bytes: self.requests.uncommitted_bytes() }
+    }
+
     fn append_unsent(&mut self) {
         self.follow_leadership();
-        let (count, bytes, sizes) = self.requests.unsent_sizes();
-        if self.prepare.needs_round(&self.local, &self.peers, &self.pipeline, count, bytes, sizes)
-            || self.requests.has_unsent_retry()
-            || self.requests.may_split_unsent_group(&self.local, bytes)
-            || !self.prepare.admits_all(self.consensus.last_index(), self.requests.unsent_commands(&self.local))
-        {
+        let unsent = self.requests.unsent_proposals(&self.local);
+        if self.prepare.reason_to_hold(&self.local, &self.peers, &self.pipeline, self.log_end(), unsent).is_some() {
             self.prepare.hold_unsent(&self.local, &mut self.requests);
         }
         let (entries, requests, others) =

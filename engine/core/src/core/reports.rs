@@ -10,13 +10,16 @@ use crate::types::disk::DiskState;
 use crate::types::member_report::{MemberReport, TrafficReport};
 
 impl Core {
-    pub fn receive_report(&mut self, from: NodeId, report: MemberReport) {
+    pub fn receive_report(&mut self, from: NodeId, mut report: MemberReport) {
         if self.local.failed.is_none() && self.peers.listens_to(&self.local, &self.consensus, from) {
             self.snapshots.archive_position.advance_to(report.archive_position);
             self.transfers.ranking.backoff.adopt_if_newer(self.local.now, report.backoff.unwrap_or_default());
             // This comes first, because a leader logs nothing once it knows that its majority is stopping.
             if report.is_leaving() {
                 self.admit_before_close(from);
+            }
+            if let Some(departures) = report.departures.take() {
+                self.receive_departures(from, report.start, &departures);
             }
             self.peers.receive_report(&self.local, from, report);
             self.observe_members();
@@ -53,6 +56,7 @@ impl Core {
             start: self.local.start,
             applied_index: self.applied(),
             command_ns: self.prepare.admission.meter.command_ns(),
+            run_ns: self.prepare.admission.meter.run_ns(),
             priority: self.local.config.priority,
             can_serve: self.can_serve(),
             has_stepped_down: ranking.has_stepped_down,
@@ -72,6 +76,8 @@ impl Core {
 
         let doubt_reports: Vec<_> = self.local.cluster.member_ids().map(|id| (id, self.doubt_report(id))).collect();
 
+        let mut departures = self.forwards.departure_report().map(Box::new);
+
         let Core { local, consensus, peers, out, .. } = self;
         let releases_voters = consensus.is_leader() && releases_members(local, consensus, peers, !report.is_stopping);
         for (id, doubts) in doubt_reports {
@@ -79,7 +85,9 @@ impl Core {
             let released = peers.report(id).filter(|theirs| theirs.is_stopping && releases);
             let released_start = released.map_or(0, |theirs| theirs.start);
             let doubts = Some(Box::new(doubts));
-            peers.send_report(local, consensus, out, id, MemberReport { released_start, doubts, ..report.clone() });
+            let departures = departures.take_if(|_| id == consensus.leader_id());
+            let report = MemberReport { released_start, doubts, departures, ..report.clone() };
+            peers.send_report(local, consensus, out, id, report);
         }
     }
 

@@ -1,12 +1,8 @@
-//! The end of pending requests other than by a reply: timeouts, cancellations and the node's own end.
-
-use std::collections::HashSet;
+//! The end of pending requests other than by a reply: timeouts and the node's own end.
 
 use super::Core;
-use crate::requests::pending::Source;
-use crate::types::budget::Account;
 use crate::types::error::Error;
-use crate::types::request::{Token, NO_GROUP};
+use crate::types::request::Token;
 
 impl Core {
     /// Rejects client calls that have waited two election timeouts for a leader, since another node may know
@@ -36,31 +32,6 @@ impl Core {
     /// Ends a request to become a member, because the driver has learnt that it cannot succeed.
     pub fn abandon(&mut self, token: Token, error: Error) {
         self.requests.abandon(&self.local, token, error);
-    }
-
-    /// Drops requests whose callers are gone. A request that has reached a leader may proceed; any other is
-    /// never sent.
-    pub fn forget_calls(&mut self, gone: &HashSet<Token>) {
-        let withdrawn = self.requests.select(|pending| gone.contains(&pending.token)).into_iter().collect();
-        self.prepare.detach_withdrawn(&self.local, &self.requests, &withdrawn);
-        for request in withdrawn {
-            self.requests.forget(request);
-        }
-    }
-
-    /// Notes that the client with this account will send no more calls (S39, admission). Returns whether it leaves
-    /// commands that must not wait for their turns, so that [`Core::forget_calls`] is due now.
-    pub fn client_closed(&mut self, client: &Account) -> bool {
-        let caller = Source::of_client(client, NO_GROUP).caller(self.local.id, None);
-        let is_detached = self.prepare.detach(&self.local, &self.requests, caller);
-        !is_detached && self.prepare.has_commands_of(caller)
-    }
-
-    /// Completes requests that their callers have cancelled. A request that has reached a leader proceeds;
-    /// any other is never sent. A command in this node's session is not retried, and is never applied after a
-    /// later one.
-    pub fn withdraw(&mut self, gone: &HashSet<Token>) {
-        self.requests.withdraw(gone);
     }
 
     pub(super) fn end_requests(&mut self, error: &Error) {

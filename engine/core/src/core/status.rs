@@ -180,6 +180,7 @@ impl Core {
                 .collect(),
             slow_members: self.transfers.ranking.slow_members(&self.local, &self.peers),
             overloaded: self.prepare.admission.status.is_overloaded(self.local.now),
+            sustained_overload: self.prepare.admission.status.is_sustained(self.local.now),
             overload_timeouts: self.prepare.admission.status.timeouts,
             failing_tasks: self.failing_tasks.clone(),
         }

@@ -1,6 +1,6 @@
 //! Tests of what waits for admission: copies, groups, renewals and pauses (S39, admission).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::Range;
 
 use crate::clock::Micros;
@@ -96,7 +96,7 @@ impl Leader {
         self.core.forget_calls(&(1..=count).collect());
         self.run_for(2000);
         self.core.submit(0, Request::CloseSession(self.session), None);
-        self.core.client_closed(&client);
+        self.core.forget_clients(&[client], &HashSet::new());
     }
 
     fn index(&self, token: Token) -> Option<u64> {
@@ -289,6 +289,35 @@ fn s39_the_commands_of_a_closed_client_are_dropped_under_overload() {
 }
 
 #[test]
+fn s39_the_commands_of_a_disconnected_session_are_dropped_even_between_two_attempts() {
+    for attempt_timeout in [None, Some(SECOND / 2)] {
+        let (mut leader, client) = (Leader::new(1), Account::default());
+        for sequence in 1..=60 {
+            let place = InSession { session: leader.session, sequence, first_open: 1, attempt: Attempt::default() };
+            leader.core.submit_for(&client, sequence, Request::ProposeInSession(place, "x".into()), attempt_timeout);
+        }
+        leader.run_for(SECOND);
+
+        let last_index = leader.core.positions().last;
+        leader.core.forget_clients(&[client], &(1..=60).collect());
+        leader.run_for(3 * SECOND);
+        assert_eq!((leader.core.positions().last, leader.core.prepare.held.len()), (last_index, 0));
+        assert!(leader.command_count < 60);
+    }
+}
+
+#[test]
+fn s39_a_client_that_has_only_finished_sending_keeps_its_commands() {
+    let (mut leader, client) = (Leader::new(1), Account::default());
+    leader.send_plain(&client, 1..201, None);
+    leader.run_for(SECOND);
+
+    leader.core.forget_clients(&[client], &HashSet::new());
+    leader.run_for(9 * SECOND);
+    assert!((1..=200).all(|token| leader.index(token).is_some()));
+}
+
+#[test]
 fn s39_a_client_does_not_wait_behind_the_commands_that_it_has_cancelled() {
     for is_noticed_first in [false, true] {
         let (mut leader, client) = (Leader::new(1), Account::default());
@@ -313,8 +342,7 @@ fn s39_closed_clients_at_five_times_the_capacity_do_not_delay_a_light_one() {
             leader.send(round, round, "light", Attempt::default());
             leader.send_plain(&client, tokens.clone(), timeout);
             leader.run_for(4000);
-            leader.core.client_closed(&client);
-            leader.core.forget_calls(&tokens.collect());
+            leader.core.forget_clients(&[client], &tokens.collect());
             leader.run_for(SECOND / 4);
 
             assert!(round <= 8 || leader.index(round - 3).is_some(), "{timeout:?}: {round}");

@@ -41,7 +41,7 @@ pub(super) struct Held {
     pub caller: Caller,
     pub source: Source,
     pub arrival: Arrival,
-    /// Whether its client has left. It then needs no request, and does not wait for its turn.
+    /// Whether its client has closed. It then needs no request, and does not wait for its turn.
     pub is_detached: bool,
     /// When it stops waiting, which is shortly before its caller does.
     pub deadline: Option<Micros>,
@@ -80,6 +80,7 @@ impl Held {
             // which the session table would then skip although the leader has run it.
             place.attempt.retry |= other.attempt.retry;
         }
+        self.source.client = copy.source.client;
         for waiter in copy.waiters {
             self.waiters.retain(|earlier| earlier.origin != waiter.origin);
             self.waiters.push(waiter);
@@ -191,8 +192,8 @@ impl HeldCommands {
         self.ready.iter().map(|(caller, tickets)| (*caller, tickets.len()))
     }
 
-    pub fn has_commands_of_session(&self, session: u64) -> bool {
-        self.names.range((session, 0)..=(session, u64::MAX)).next().is_some()
+    pub fn of_session(&self, session: u64) -> impl Iterator<Item = &Held> {
+        self.names.range((session, 0)..=(session, u64::MAX)).filter_map(|(_, ticket)| self.get(*ticket))
     }
 
     pub fn head_of(&self, caller: Caller) -> Option<Ticket> {

@@ -11,9 +11,9 @@
 //! A held request is in the state `Forwarded`, on the leader too. `routes` takes requests in and answers them, `round`
 //! runs one batch, `fragments` lets a command span rounds, and `quota` decides how many commands fit.
 //!
-//! Commands that wait for admission use the same queue (S39, admission). `turns` chooses the next ones, which skip the
-//! round unless one needs a verdict. `copies` answers the retries of logged commands, and `detached` keeps the commands
-//! of clients that have closed.
+//! Commands that wait for admission use the same queue (S39, admission). `hold_or_log` decides which enter it. `turns`
+//! chooses the next ones, which skip the round unless one needs a verdict. `copies` answers the retries of logged
+//! commands, and `departures` handles those whose callers have gone.
 //!
 //! Invariants:
 //! - At most one batch is prepared or uncommitted at a time.
@@ -24,9 +24,10 @@
 #[cfg(test)]
 mod admission_tests;
 mod copies;
-mod detached;
+pub(crate) mod departures;
 mod fragments;
 pub(crate) mod held;
+pub(crate) mod hold_or_log;
 pub(crate) mod quota;
 pub(crate) mod round;
 pub(crate) mod routes;
@@ -130,6 +131,10 @@ impl PrepareStep {
     /// The time for every entry that is appended during a round, so that log time never decreases.
     pub fn frozen_time(&self) -> Option<u64> {
         self.round.as_ref().map(|round| round.time_us)
+    }
+
+    pub fn has_held(&self) -> bool {
+        self.held.len() > 0
     }
 
     pub fn held_bytes(&self) -> u64 {
@@ -243,7 +248,7 @@ impl PrepareStep {
         self.release_confirmed(pipeline, requests);
         self.answer_copies(local, pipeline, requests);
         self.expire_held(local);
-        self.release_closes(local, requests);
+        self.release_closes(local);
     }
 
     /// Whether a round is under way, or a command has further fragments.
@@ -301,7 +306,7 @@ impl PrepareStep {
 
     /// Whether this leader must pass the next `count` commands through a round. `bytes` is at least the sum
     /// of their `sizes`.
-    pub(crate) fn needs_round(
+    fn needs_round(
         &self,
         local: &Local,
         peers: &PeerTable,

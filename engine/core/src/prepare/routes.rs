@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::held::{Held, Waiter};
+use super::hold_or_log::{HoldReason, LogEnd, NewProposals};
 use super::turns::is_exempt;
 use super::unlogged::Answer;
 use super::{has_larger_queue, has_prepare_format, PrepareStep};
@@ -169,7 +170,7 @@ impl PrepareStep {
         local: &Local,
         peers: &PeerTable,
         pipeline: &ApplyPipeline,
-        (last_index, uncommitted_bytes): (u64, u64),
+        log: LogEnd,
         from: NodeId,
         forward: &Forward,
     ) -> ForwardRoute {
@@ -179,26 +180,26 @@ impl PrepareStep {
         }
 
         let sizes = proposals.iter().map(|proposal| proposal.data.len() as u64);
-        let bytes = sizes.clone().sum();
-        if self.needs_round(local, peers, pipeline, proposals.len() as u64, bytes, sizes) {
-            // Without the format, the sender may run a release that expects a single answer.
-            return if has_prepare_format(local) { ForwardRoute::Queue } else { ForwardRoute::Later };
-        }
+        let new = NewProposals {
+            count: proposals.len() as u64,
+            bytes: sizes.clone().sum(),
+            sizes,
+            commands: proposals.iter().filter_map(|proposal| forwarded_candidate(from, proposal, local.now)),
+            has_retry: proposals.iter().any(|it| it.place.is_some_and(|place| place.retry)),
+            has_member_group: proposals.iter().any(|it| Source::of(it).member_group().is_some()),
+        };
 
         // An older release sends deadlines only if it has the prepare step.
         let has_step = local.config.prepare != PrepareMode::Never && has_prepare_format(local);
         let can_wait = has_step || peers.info(from).is_some_and(|info| info.awaits_admission);
-        let has_retry = proposals.iter().any(|it| it.place.is_some_and(|place| place.retry));
-        let commands = proposals.iter().filter_map(|proposal| forwarded_candidate(from, proposal));
-        let is_admitted = self.admits_all(last_index, commands);
-        let may_split_group = uncommitted_bytes.saturating_add(bytes) > local.config.max_uncommitted_size
-            && proposals.iter().any(|it| Source::of(it).member_group().is_some());
-        if can_wait && (has_retry || may_split_group || !is_admitted) {
-            ForwardRoute::Queue
-        } else if is_admitted {
-            ForwardRoute::Log
-        } else {
-            ForwardRoute::Bypass
+        match self.reason_to_hold(local, peers, pipeline, log, new) {
+            None => ForwardRoute::Log,
+            // Without the format, the sender may run a release that expects a single answer.
+            Some(HoldReason::Verdict) if !has_prepare_format(local) => ForwardRoute::Later,
+            Some(HoldReason::Verdict) => ForwardRoute::Queue,
+            Some(_) if can_wait => ForwardRoute::Queue,
+            Some(HoldReason::Admission) => ForwardRoute::Bypass,
+            Some(HoldReason::Retry | HoldReason::GroupSize) => ForwardRoute::Log,
         }
     }
 

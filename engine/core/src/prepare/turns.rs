@@ -78,7 +78,6 @@ impl Selection<'_> {
         let arrival = command.arrival;
         let is_exempt = is_exempt(self.control, command);
         let group = command.source.group;
-        let is_forwarded = command.waiters.last().is_some_and(|waiter| waiter.forward.is_some());
         let end = if self.runs_in_step { command.deadline } else { arrival.deadline() };
 
         if !self.runs_in_step && held.is_abandoned(command) {
@@ -88,11 +87,11 @@ impl Selection<'_> {
         }
 
         let time_left = end.map(|end| end.saturating_sub(self.now));
-        let candidate = Candidate { caller, timeout: arrival.timeout, time_left, group, is_forwarded };
+        let candidate = Candidate { caller, arrived_at: arrival.at, timeout: arrival.timeout, time_left, group };
         let is_too_late = match self.control.groups.decision(caller, group) {
             Some(decision) => decision.is_err(),
             None if is_exempt => false,
-            None => end.is_some_and(|end| self.is_too_late(held, candidate, arrival, end)),
+            None => end.is_some_and(|end| self.is_too_late(held, caller, arrival, end)),
         };
         if is_too_late {
             self.too_late.extend(held.take_group(caller));
@@ -130,31 +129,18 @@ impl Selection<'_> {
 
     /// Whether to fail a command before its deadline. That rests on estimates, so it must gain something: either a
     /// third of the queue has later deadlines and can use the time, or the time for a lone burst is over.
-    fn is_too_late(&mut self, held: &HeldCommands, command: Candidate, arrival: Arrival, end: Micros) -> bool {
-        if !self.control.has_waited_long(arrival, end) {
-            return false;
-        }
+    fn is_too_late(&self, held: &HeldCommands, caller: Caller, arrival: Arrival, end: Micros) -> bool {
+        let cannot_finish = self.control.has_waited_long(arrival, end)
+            && self.control.lacks_time(caller, held.group(caller).count(), arrival, end);
         let has_successors = || {
             let newer = self.newest_third.get_or_init(|| held.start_of_newest_third());
             newer.is_some_and(|newer| newer.outlasts(arrival))
         };
-        if self.control.lacks_time(command.caller, held.group(command.caller).count(), arrival, end) {
-            return self.now >= arrival.burst_deadline() || has_successors();
-        }
-        // It would wait for an empty log, which leaves the state machine idle.
-        !self.allowance.is_used_up() && self.allowance.may_be_late(command) && has_successors()
+        cannot_finish && (self.now >= arrival.burst_deadline() || has_successors())
     }
 }
 
 impl PrepareStep {
-    /// Whether these commands, which have just arrived, can all be appended without entering the queue.
-    pub(crate) fn admits_all(&self, last_index: u64, mut commands: impl Iterator<Item = Candidate>) -> bool {
-        let mut allowance = self.admission.allowance(last_index);
-        self.held.len() == 0
-            && self.extra.is_empty()
-            && commands.all(|command| allowance.take(command) == Decision::Admit)
-    }
-
     /// Whether the state machine must see every command, because it alone knows which ones can end a wait.
     pub(crate) fn offers_all(&self) -> bool {
         self.in_transaction || self.interrupted || self.spanning.is_some() || self.held.waiting() > 0
@@ -241,7 +227,7 @@ impl PrepareStep {
     pub(super) fn reject_for_overload(&mut self, local: &Local, command: Held) {
         let reason = "the command waited behind other writes until shortly before its deadline, and was not logged; \
                       send less, or retry with backoff";
-        self.admission.status.note_rejection(local.now);
+        self.admission.status.note_rejection(local.now, command.arrival.timeout);
         self.time_out_group(local, command, Error::overload_timeout(reason));
     }
 

@@ -75,6 +75,8 @@ impl ServiceTimer {
 struct Interval {
     /// The longest delay that neither a snapshot nor other work explains.
     unexplained: (Micros, DelayCause),
+    /// The same without the application's delays.
+    of_host: (Micros, DelayCause),
     longest: Micros,
 }
 
@@ -104,8 +106,15 @@ impl Delays {
         delays.filter(|(_, cause)| *cause == DelayCause::Application).max().map_or(0, |(delay, _)| delay)
     }
 
-    pub fn latest(&self) -> Micros {
-        self.intervals.front().map_or(0, |interval| interval.unexplained.0)
+    /// Returns the delay if it still exceeded `min_ms` in the latest interval.
+    pub fn current_delay(&self, min_ms: u64) -> Option<Delay> {
+        self.delay.filter(|_| self.intervals.front().is_some_and(|latest| latest.unexplained.0 / 1000 > min_ms))
+    }
+
+    /// Like [`Self::current_delay`], for the disk and the process alone.
+    pub fn current_host_delay(&self, min_ms: u64) -> Option<Delay> {
+        self.intervals.front().filter(|latest| latest.of_host.0 / 1000 > min_ms)?;
+        self.summarize(|interval| interval.of_host)
     }
 
     /// For how long the application has accepted no work, without pauses of the whole process.
@@ -152,19 +161,21 @@ impl Delays {
             longest
         };
 
+        let of_host = if is_busy_with_snapshot { process } else { process.max(disk) };
+
         for _ in 0..ended.min(MAX_SKIPPED_INTERVALS) {
-            self.intervals.push_front(Interval { unexplained, longest: longest.0 });
+            self.intervals.push_front(Interval { unexplained, of_host, longest: longest.0 });
         }
         self.intervals.truncate(WINDOW_INTERVALS);
-        self.delay = self.summarize();
+        self.delay = self.summarize(|interval| interval.unexplained);
     }
 
-    fn summarize(&self) -> Option<Delay> {
+    fn summarize(&self, delay_of: impl Fn(&Interval) -> (Micros, DelayCause) + Copy) -> Option<Delay> {
         let mut intervals = Vec::from(self.intervals.clone());
-        intervals.sort_by_key(|interval| Reverse(interval.unexplained));
+        intervals.sort_by_key(|interval| Reverse(delay_of(interval)));
         let slower_half = intervals.get(..WINDOW_INTERVALS / 2)?;
-        let median = slower_half.last()?.unexplained.0;
-        let causes = slower_half.iter().map(|interval| interval.unexplained.1);
+        let median = delay_of(slower_half.last()?).0;
+        let causes = slower_half.iter().map(|interval| delay_of(interval).1);
         let cause = causes.clone().max_by_key(|cause| causes.clone().filter(|other| other == cause).count())?;
 
         intervals.sort_by_key(|interval| Reverse(interval.longest));

@@ -32,9 +32,11 @@ use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::peers::table::PeerTable;
+use crate::prepare::departures::Departure;
 use crate::types::cluster::NodeId;
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
+use crate::types::member_report::DepartureReport;
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedPlace, ForwardedProposal};
 
 /// The size in bytes at which a forward is split, to keep messages small.
@@ -42,6 +44,8 @@ const FORWARD_BYTES: u64 = 4 << 20;
 /// The time allowed per byte for a forward to reach the leader and its disk, in microseconds. This assumes
 /// 250 kB/s on a busy machine.
 const PATIENCE_PER_BYTE: Micros = 4;
+/// The most departures in one report. Later reports have the rest, once the leader has answered these.
+const MAX_REPORTED_DEPARTURES: usize = 8192;
 
 /// A forward that is awaiting its response.
 pub(crate) struct SentForward {
@@ -61,6 +65,10 @@ impl SentForward {
     pub(crate) fn requests(&self) -> impl Iterator<Item = u64> + '_ {
         self.message.proposals.iter().map(|proposal| proposal.sequence)
     }
+
+    fn requests_with_clients(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+        self.message.proposals.iter().map(|proposal| (proposal.sequence, proposal.client))
+    }
 }
 
 /// A forward that the leader's prepare step holds.
@@ -69,9 +77,9 @@ pub(crate) struct HeldForward {
     at: Micros,
     bytes: u64,
     term: u64,
-    /// The requests without an answer. One that was answered may since have been retried in another forward, so a
-    /// repeated answer must not affect it.
-    requests: BTreeSet<u64>,
+    /// The requests without an answer, each with the number of its client. One that was answered may since have been
+    /// retried in another forward, so a repeated answer must not affect it.
+    requests: BTreeMap<u64, u32>,
 }
 
 #[derive(Default)]
@@ -80,6 +88,8 @@ pub(crate) struct Forwards {
     pub sent: BTreeMap<u64, SentForward>,
     /// Forwards that the leader's prepare step holds, by number. Each of their requests gets its own answer.
     held: BTreeMap<u64, HeldForward>,
+    /// The requests of those forwards whose callers have gone.
+    departures: BTreeMap<u64, Departure>,
     last_number: u64,
     /// How long the last answered forward has waited for its first answer.
     round_trip: Micros,
@@ -100,10 +110,10 @@ pub(crate) fn check_forwarded_size(local: &Local, size: u64) -> Result<()> {
 }
 
 /// Describes a command from the node `from` for admission. Other proposals need none.
-pub(crate) fn forwarded_candidate(from: NodeId, proposal: &ForwardedProposal) -> Option<Candidate> {
+pub(crate) fn forwarded_candidate(from: NodeId, proposal: &ForwardedProposal, now: Micros) -> Option<Candidate> {
     EntryKind::from_number(proposal.kind).filter(|kind| kind.is_command())?;
     let session = proposal.place.map(|place| place.session);
-    Some(Candidate { is_forwarded: true, ..Source::of(proposal).candidate(from, session, proposal.timeout()) })
+    Some(Source::of(proposal).candidate(from, session, now, proposal.timeout()))
 }
 
 impl Forwards {
@@ -112,6 +122,42 @@ impl Forwards {
     pub fn clear(&mut self) {
         self.sent.clear();
         self.held.clear();
+    }
+
+    pub(crate) fn has_unanswered(&self) -> bool {
+        !self.sent.is_empty() || !self.held.is_empty()
+    }
+
+    /// Returns the requests that the leader may be holding, each with the number of its client.
+    fn unanswered_requests(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+        let held = self.held.values().flat_map(|held| &held.requests).map(|(request, client)| (*request, *client));
+        self.sent.values().flat_map(SentForward::requests_with_clients).chain(held)
+    }
+
+    /// Records the unanswered requests whose callers have gone. Returns whether there are any.
+    pub(crate) fn note_departures(&mut self, departure_of: impl Fn(u64, u32) -> Option<Departure>) -> bool {
+        let with_departure = |(request, client)| Some((request, departure_of(request, client)?));
+        let departures: Vec<_> = self.unanswered_requests().filter_map(with_departure).collect();
+        self.departures.extend(departures.iter().copied());
+        !departures.is_empty()
+    }
+
+    /// Forgets the departures that the leader has answered, and returns the others.
+    pub(crate) fn departure_report(&mut self) -> Option<DepartureReport> {
+        if self.departures.is_empty() {
+            return None;
+        }
+        let unanswered: BTreeSet<u64> = self.unanswered_requests().map(|(request, _)| request).collect();
+        self.departures.retain(|request, _| unanswered.contains(request));
+
+        let mut report = DepartureReport::default();
+        for (request, departure) in self.departures.iter().take(MAX_REPORTED_DEPARTURES) {
+            match departure {
+                Departure::Disconnected => report.disconnected.push(*request),
+                _ => report.cancelled.push(*request),
+            }
+        }
+        (!self.departures.is_empty()).then_some(report)
     }
 
     /// The number of the newest forward that is on its way to the leader of `term`, or awaits its answer.
@@ -235,9 +281,10 @@ impl Forwards {
             requests.give_up_forward(local, consensus, peers, sent.message.term, sent.requests());
         }
         for (number, mut held) in std::mem::take(&mut self.held) {
-            held.requests.retain(|request| requests.is_forwarded(*request, held.term));
+            // The leader still holds the command of a request that has ended, until it hears of a departure.
+            held.requests.retain(|it, _| requests.is_forwarded(*it, held.term) || requests.get(*it).is_none());
             if is_overdue(held.at, held.bytes) {
-                requests.give_up_forward(local, consensus, peers, held.term, held.requests.into_iter());
+                requests.give_up_forward(local, consensus, peers, held.term, held.requests.into_keys());
             } else if !held.requests.is_empty() {
                 self.held.insert(number, held);
             }
@@ -260,12 +307,12 @@ impl Forwards {
         answer: &ForwardAnswer,
     ) -> Option<(u64, u64)> {
         if let Some(sent) = sent {
-            let (bytes, term, requests) = (sent.bytes, sent.message.term, sent.requests().collect());
+            let (bytes, term, requests) = (sent.bytes, sent.message.term, sent.requests_with_clients().collect());
             self.held.insert(answer.number, HeldForward { at: local.now, bytes, term, requests });
         }
         let held = self.held.get_mut(&answer.number)?;
         held.at = local.now;
-        let request = answer.sequence.filter(|request| held.requests.remove(request))?;
+        let request = answer.sequence.filter(|request| held.requests.remove(request).is_some())?;
         let term = held.term;
         if held.requests.is_empty() {
             self.held.remove(&answer.number);
@@ -323,9 +370,11 @@ impl Requests {
         match ErrorCode::from_i32(answer.code).or((answer.code != 0).then_some(ErrorCode::Internal)) {
             // The request has since been sent to a later leader.
             Some(_) if !self.is_forwarded(request, term) => {}
+            // The leader has taken the request's caller for gone.
+            Some(ErrorCode::ConnectionFailed) => self.try_again(request, term),
             Some(code) => {
-                let mut error =
-                    Error::not_done(code, answer.message.clone()).with_leader(peers.leader_hint(local, consensus));
+                let mut error = Error::decoded(code, Committed::No, answer.message.clone());
+                error.leader = peers.leader_hint(local, consensus);
                 error.lasting = answer.lasting;
                 error.field = Some(answer.field.clone()).filter(|field| !field.is_empty());
                 self.complete(request, Err(error));

@@ -47,7 +47,7 @@ pub(super) mod watches;
 mod watches_tests;
 mod withheld;
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::clock::Micros;
 use crate::consensus::Consensus;
@@ -87,8 +87,8 @@ pub(crate) struct Requests {
     query_count: usize,
     /// The completions that the next poll returns.
     completions: Vec<Completion>,
-    /// The number of calls that have failed for overload since the last poll.
-    overload_timeouts: u64,
+    /// The timeout of each call that has failed for overload since the last poll, if it is known.
+    overload_timeouts: Vec<Option<Micros>>,
     bytes: PendingBytes,
     /// Bytes of entries that this node appended as the leader and has not yet applied.
     uncommitted_bytes: u64,
@@ -125,7 +125,7 @@ impl Requests {
         std::mem::take(&mut self.completions)
     }
 
-    pub fn take_overload_timeouts(&mut self) -> u64 {
+    pub fn take_overload_timeouts(&mut self) -> Vec<Option<Micros>> {
         std::mem::take(&mut self.overload_timeouts)
     }
 
@@ -227,10 +227,8 @@ impl Requests {
         }
     }
 
-    pub(crate) fn withdraw(&mut self, gone: &HashSet<Token>) {
-        for request in self.select(|pending| gone.contains(&pending.token)) {
-            self.end(request, Err(Error::new(ErrorCode::Closed, self.fate_of(request), "the caller cancelled it")));
-        }
+    pub(crate) fn withdraw(&mut self, request: u64) {
+        self.end(request, Err(Error::new(ErrorCode::Closed, self.fate_of(request), "the caller cancelled it")));
     }
 
     pub(crate) fn accept_within_limits(
@@ -285,8 +283,12 @@ impl Requests {
     }
 
     pub(crate) fn answer(&mut self, token: Token, result: Result<Reply>) {
+        self.answer_call(token, None, result);
+    }
+
+    fn answer_call(&mut self, token: Token, timeout: Option<Micros>, result: Result<Reply>) {
         if result.as_ref().is_err_and(Error::is_overload_timeout) {
-            self.overload_timeouts = self.overload_timeouts.saturating_add(1);
+            self.overload_timeouts.push(timeout);
         }
         if token != INTERNAL_TOKEN {
             self.completions.push(Completion { token, result });
@@ -309,8 +311,10 @@ impl Requests {
     /// Ends a pending request with its result. Every completion of a pending request comes from
     /// here.
     fn end(&mut self, request: u64, result: Result<Reply>) {
+        let failed = self.pending.get(request).filter(|_| result.is_err());
+        let timeout = failed.and_then(|pending| pending.time_left(pending.accepted_at));
         if let Some(token) = self.forget(request) {
-            self.answer(token, result);
+            self.answer_call(token, timeout, result);
         }
     }
 
@@ -433,6 +437,8 @@ fn fate(pending: &Pending) -> Committed {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
     use crate::test_cores::{follow, founders, leader, log, options, sent};
     use crate::types::cluster::ClusterState;

@@ -13,6 +13,7 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::log_time::LogTime;
 use crate::peers::table::PeerTable;
+use crate::prepare::hold_or_log::NewProposals;
 use crate::types::budget::{fits_light_reserve, light_reserve, limit_for};
 use crate::types::entry::Entry;
 use crate::types::entry_context::note_session;
@@ -172,21 +173,20 @@ impl Requests {
         (self.unsent.len() as u64, self.bytes.all, unsent.map(|pending| pending.operation.command_len()))
     }
 
-    pub(crate) fn unsent_commands<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = Candidate> + 'a {
-        self.unsent.iter().filter_map(|request| self.get(*request)?.candidate(local.id, local.now))
-    }
-
-    /// Whether `max_uncommitted_size` could split an unsent group. The unsent commands have at most `bytes`.
-    pub(crate) fn may_split_unsent_group(&self, local: &Local, bytes: u64) -> bool {
-        let mut unsent = self.unsent.iter().filter_map(|request| self.get(*request));
-        self.uncommitted_bytes.saturating_add(bytes) > local.config.max_uncommitted_size
-            && unsent.any(|pending| pending.source.member_group().is_some())
-    }
-
-    /// Whether an unsent command of a client may already be in the log.
-    pub(crate) fn has_unsent_retry(&self) -> bool {
-        let mut unsent = self.unsent.iter().filter_map(|request| self.get(*request));
-        unsent.any(|pending| matches!(pending.operation, Operation::InSession(place, _) if place.attempt.retry))
+    pub(crate) fn unsent_proposals<'a>(
+        &'a self,
+        local: &'a Local,
+    ) -> NewProposals<impl Iterator<Item = u64> + 'a, impl Iterator<Item = Candidate> + 'a> {
+        let unsent = || self.unsent.iter().filter_map(|request| self.get(*request));
+        let (count, bytes, sizes) = self.unsent_sizes();
+        NewProposals {
+            count,
+            bytes,
+            sizes,
+            commands: unsent().filter_map(|pending| pending.candidate(local.id, local.now)),
+            has_retry: unsent().any(|it| matches!(it.operation, Operation::InSession(place, _) if place.attempt.retry)),
+            has_member_group: unsent().any(|pending| pending.source.member_group().is_some()),
+        }
     }
 
     /// Sets the source of the requests from number `first` on.

@@ -1,3 +1,5 @@
+use std::collections::HashSet;
+
 use super::*;
 use crate::test_cores::{leader, lone_leader, sent};
 use crate::types::budget::{Account, Budget};

@@ -1,3 +1,5 @@
+use std::collections::HashSet;
+
 use proptest::prelude::*;
 
 use super::queries_tests::{apply_one, apply_with, asked_leader, serve};

@@ -30,8 +30,9 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 14] = [
+const SET_BY_MACHINE: [&str; 15] = [
     "activate_format",
+    "leader_job",
     "machine_paused",
     "machine_progress",
     "prepare_command_size",
@@ -252,6 +253,8 @@ settings! {
     activate_format: bool = true, boolean;
     /// Whether the state machine is paused, for example for a snapshot. Clients then use another member.
     machine_paused: bool = false, boolean;
+    /// Whether the application runs a job that a change of leader would cancel (S42, choice of leader).
+    leader_job: bool = false, boolean;
     /// The last index that the state machine has reported from within a long batch (S39, admission).
     machine_progress: u64 = 0, number;
     /// Clients may not propose commands that start with these bytes. Empty if none are reserved.

@@ -129,10 +129,12 @@ pub struct Error {
     pub field: Option<String>,
     /// Whether a retry would fail in the same way, as long as nothing else changes.
     pub lasting: bool,
+    /// Whether the call has waited behind other work until shortly before its deadline (S39, admission).
+    pub overloaded: bool,
 }
 
-/// Starts the message of an [`Error::overload_timeout`], and is part of the protocol. A new code would be an internal
-/// error to older releases, and a rejection entry has no other field.
+/// Marks an [`Error::overload_timeout`] in rejection entries and between processes, where an error is a code and a
+/// message. A new code would be an internal error to older releases.
 const OVERLOAD_PREFIX: &str = "the cluster is overloaded: ";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -148,7 +150,14 @@ impl Error {
             index: None,
             field: None,
             lasting: false,
+            overloaded: false,
         }
+    }
+
+    /// An error that was stored in the log, or has come from another process.
+    pub fn decoded(code: ErrorCode, committed: Committed, message: impl Into<String>) -> Self {
+        let error = Self::new(code, committed, message);
+        Error { overloaded: code == ErrorCode::Timeout && error.message.starts_with(OVERLOAD_PREFIX), ..error }
     }
 
     /// A failure of a command that is not in the log and never will be.
@@ -163,12 +172,13 @@ impl Error {
     /// The failure of a call that has waited behind other work until shortly before its deadline (S39, admission). It
     /// is lasting, because no time is left for another attempt.
     pub fn overload_timeout(reason: impl fmt::Display) -> Self {
-        Self::not_done(ErrorCode::Timeout, format!("{OVERLOAD_PREFIX}{reason}")).lasting()
+        let error = Self::not_done(ErrorCode::Timeout, format!("{OVERLOAD_PREFIX}{reason}"));
+        Error { overloaded: true, lasting: true, ..error }
     }
 
     /// Whether this is an [`Error::overload_timeout`], and no earlier attempt may have taken effect.
     pub fn is_overload_timeout(&self) -> bool {
-        self.code == ErrorCode::Timeout && self.committed == Committed::No && self.message.starts_with(OVERLOAD_PREFIX)
+        self.overloaded && self.committed == Committed::No
     }
 
     /// An invalid setting. A message that quotes the text of a key is replaced.

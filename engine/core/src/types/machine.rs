@@ -187,6 +187,15 @@ impl EarlyResult {
     }
 }
 
+/// How long a batch of commands took, in microseconds (S39, admission).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BatchTime {
+    /// From when the application began the batch until it had finished it.
+    pub duration: u64,
+    /// The part of that in which it ran these commands, and nothing else.
+    pub run_time: u64,
+}
+
 /// The state machine's answer to the request with the same id.
 #[derive(Debug)]
 pub enum MachineAnswer {

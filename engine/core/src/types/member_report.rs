@@ -16,6 +16,9 @@ pub struct MemberReport {
     /// The mean time that its recent commands took to apply. 0 if unknown, or during a pause (S39, admission).
     #[prost(uint64, tag = "30")]
     pub command_ns: u64,
+    /// The part of that time in which the commands ran, and did not wait for the application. Sent since 0.8.0.
+    #[prost(uint64, tag = "32")]
+    pub run_ns: u64,
     #[prost(int64, tag = "4")]
     pub priority: i64,
     /// Whether the sender could serve requests as the leader, once it has applied the log.
@@ -60,6 +63,9 @@ pub struct MemberReport {
     /// Releases up to 0.7.0 do not send it, and all later ones do.
     #[prost(message, optional, boxed, tag = "50")]
     pub doubts: Option<Box<DoubtReport>>,
+    /// Only the leader gets it. Sent since 0.8.0.
+    #[prost(message, optional, boxed, tag = "51")]
+    pub departures: Option<Box<DepartureReport>>,
 }
 
 impl MemberReport {
@@ -67,6 +73,17 @@ impl MemberReport {
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_closing || self.is_stopping
     }
+}
+
+/// The forwarded proposals that nobody waits for any more, by their sequence numbers (S39, admission). Each is listed
+/// until the leader has answered it.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct DepartureReport {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub cancelled: Vec<u64>,
+    /// Those whose client's connection has ended.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub disconnected: Vec<u64>,
 }
 
 /// Stands for a sum that the sender does not know.

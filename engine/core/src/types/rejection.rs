@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::types::error::{Error, ErrorCode};
+use crate::types::error::{Committed, Error, ErrorCode};
 
 const CODE_BYTES: usize = size_of::<i32>();
 const MAX_MESSAGE_BYTES: usize = 20 << 10;
@@ -46,6 +46,6 @@ impl Rejection {
             [] => "the leader rejected the command, and the reason is no longer cached".into(),
             _ => String::from_utf8_lossy(message),
         };
-        Error::not_done(code, message).lasting()
+        Error::decoded(code, Committed::No, message).lasting()
     }
 }

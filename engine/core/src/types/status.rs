@@ -134,7 +134,10 @@ pub struct Status {
     /// Whether this node has rejected a call for overload in the last seconds (S39, admission).
     #[serde(default)]
     pub overloaded: bool,
-    /// How many calls on this node have failed for that reason since its start.
+    /// Whether it has kept rejecting calls with ordinary deadlines, for seconds.
+    #[serde(default)]
+    pub sustained_overload: bool,
+    /// How many calls on this node have failed for overload since its start.
     #[serde(default)]
     pub overload_timeouts: u64,
     /// The background tasks that keep failing.

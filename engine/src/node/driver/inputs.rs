@@ -61,6 +61,10 @@ impl Driver {
                 }
                 self.core.machine_answer(answer);
             }
+            Input::TimedAnswer(answer, time) => {
+                self.core.note_batch_time(time);
+                self.core.machine_answer(answer);
+            }
             Input::ChargedAnswer(answer, charge) => {
                 self.core.machine_answer(answer);
                 self.charges.extend(charge);
@@ -119,6 +123,7 @@ impl Driver {
             "activate_format"
                 | "code_error"
                 | "code_notice"
+                | "leader_job"
                 | "machine_paused"
                 | "machine_progress"
                 | "prepare_command_size"

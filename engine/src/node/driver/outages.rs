@@ -273,6 +273,7 @@ mod tests {
             shares: vec![],
             slow_members: vec![],
             overloaded: false,
+            sustained_overload: false,
             overload_timeouts: 0,
             failing_tasks: vec![],
         }

@@ -181,12 +181,7 @@ impl Driver {
                 }
             }
             Incoming::OverloadTimeouts(count) => self.core.note_overload_timeouts(count.into()),
-            Incoming::ClientClosed(client) => {
-                let leaves_commands = self.core.client_closed(&client);
-                if leaves_commands {
-                    self.forget_abandoned();
-                }
-            }
+            Incoming::ClientClosed(client) => self.closed_clients.push(client),
             Incoming::Call { client, request, timeout, answer } => {
                 if request.is_reserved(&self.options.config.reserved_prefix) {
                     let text = "this command is reserved for cluster members, and clients cannot propose it; use the public commands of the state machine";
@@ -253,12 +248,28 @@ impl Driver {
 
     /// Drops requests from clients that have disconnected. Without a deadline, they would never be removed.
     pub(super) fn forget_abandoned(&mut self) {
-        let gone: HashSet<Token> =
-            self.waiters.iter().filter(|(_, answer)| answer.is_closed()).map(|(token, _)| *token).collect();
+        let gone = self.take_abandoned();
         if !gone.is_empty() {
-            self.waiters.retain(|token, _| !gone.contains(token));
             self.core.forget_calls(&gone);
         }
+    }
+
+    /// Does that before the next tick if a closed client may have left waiting commands (S39, admission).
+    pub(super) fn forget_closed_clients(&mut self) {
+        let clients = std::mem::take(&mut self.closed_clients);
+        if !clients.is_empty() && self.core.has_waiting_commands() {
+            let gone = self.take_abandoned();
+            self.core.forget_clients(&clients, &gone);
+        }
+    }
+
+    fn take_abandoned(&mut self) -> HashSet<Token> {
+        let closed = self.waiters.iter().filter(|(_, answer)| answer.is_closed());
+        let gone: HashSet<Token> = closed.map(|(token, _)| *token).collect();
+        for token in &gone {
+            self.waiters.remove(token);
+        }
+        gone
     }
 
     /// Passes one item of a frame to the core. `frame` is the size of that frame in bytes.

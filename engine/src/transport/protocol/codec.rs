@@ -620,7 +620,7 @@ pub(in crate::transport) fn error_from_wire(wire: ErrorWire) -> Error {
         _ => Committed::Unknown,
     };
     let mut error = match ErrorCode::from_i32(wire.exact_code).or(ErrorCode::from_i32(wire.code)) {
-        Some(code) => Error::new(code, committed, wire.message),
+        Some(code) => Error::decoded(code, committed, wire.message),
         None => Error::new(
             ErrorCode::Internal,
             committed,
