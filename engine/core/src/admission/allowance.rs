@@ -13,6 +13,9 @@ use crate::types::request::{Group, NO_GROUP};
 const REFILL_SLICES: f64 = 1.4;
 /// A command is exempt from the ramp if its timeout is shorter than this many batches, which a trial could use up.
 const RAMP_BATCHES: u64 = 4;
+/// A trial lifts the window only if each further step of the ramp would wait this long. The commands behind a trial
+/// may be costlier than it, so that risk must save a noticeable time.
+const MIN_SAVED_WAIT_US: Micros = 20_000;
 /// An admitted command must meet its deadline even if the work takes this much longer than estimated.
 const SAFETY_FACTOR: f64 = 1.5;
 /// Renewals go first until their recent work reaches this, which is about half of the capacity.
@@ -124,7 +127,9 @@ impl AdmissionControl {
             Some(traffic) => traffic.window_room(self.now, self.ramp_period()),
             None => window_after(0.0),
         };
-        Window { room, trial_passed_at: traffic.map_or(0, |traffic| traffic.ramp.trial_passed_at) }
+        let wait = self.backlog.commit_latency.get().saturating_add(self.meter.application_wait());
+        let tried = traffic.filter(|_| wait >= MIN_SAVED_WAIT_US);
+        Window { room, trial_passed_at: tried.map_or(0, |traffic| traffic.ramp.trial_passed_at) }
     }
 }
 

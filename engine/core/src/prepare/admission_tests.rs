@@ -24,6 +24,8 @@ struct Leader {
     session: u64,
     /// The number of commands that the state machine has received.
     command_count: usize,
+    /// A batch takes no time if it ends within this many commands.
+    free_count: usize,
     last_command_index: Option<u64>,
     peak_uncommitted_bytes: u64,
 }
@@ -40,6 +42,7 @@ impl Leader {
             results: BTreeMap::new(),
             session: 0,
             command_count: 0,
+            free_count: 0,
             last_command_index: None,
             peak_uncommitted_bytes: 0,
         };
@@ -67,7 +70,8 @@ impl Leader {
                 self.command_count += batch.entries.len();
                 self.last_command_index = batch.entries.last().map(|entry| entry.index).or(self.last_command_index);
                 let begin = self.batches.back().map_or(now, |(_, end)| *end);
-                self.batches.push_back((batch.id, begin + batch.entries.len() as u64 * COST_US));
+                let cost = if self.command_count > self.free_count { COST_US } else { 0 };
+                self.batches.push_back((batch.id, begin + batch.entries.len() as u64 * cost));
             }
         }
     }
@@ -121,6 +125,21 @@ fn s39_copies_of_a_waiting_or_logged_command_share_one_entry() {
 
     assert_eq!((leader.core.positions().last - before, leader.results.len()), (50, 200));
     assert!(leader.results.keys().all(|token| leader.index(*token) == Some(before + token % 100)));
+}
+
+#[test]
+fn s39_with_short_round_trips_a_burst_that_turns_costly_after_its_trial_is_not_logged_whole() {
+    let mut leader = Leader::new(1);
+    let client = Account::default();
+    leader.free_count = 16 + 20;
+    leader.send_plain(&client, 1..17, None);
+    leader.run_for(2 * SECOND);
+
+    let before = leader.core.positions().last;
+    leader.send_plain(&client, 100..600, None);
+    leader.run_for(SECOND / 10);
+    let logged = leader.core.positions().last - before;
+    assert!((17..100).contains(&logged), "{logged}");
 }
 
 #[test]
