@@ -223,7 +223,7 @@ def _compare(recording: Recording, pairs: list[_Pair], states_at: list[int]) -> 
                 found = difference
 
     if found is None and mine.stopped:
-        found = Difference(mine.index, _command(mine.command), f"a node would stop: {mine.stopped}")
+        found = Difference(mine.index, _last_entry(recording, mine), f"a node would stop: {mine.stopped}")
     return Rehearsal(
         recording.index,
         recording.count,
@@ -289,9 +289,7 @@ def _difference_at(recording: Recording, pair: _Pair, number: int) -> Difference
     here, there = pair.here, pair.there
     mine, theirs = pair.replay(ReplayLog(recording, number, details=True))
     first = theirs if theirs.stopped and not mine.stopped else mine
-    index, command = first.index, _command(first.command)
-    if any(index == change.index for change in recording.changes):
-        command = "the activation of a version"
+    index, command = first.index, _last_entry(recording, first)
     if mine.stopped != theirs.stopped:
         told = [
             f"a node would stop {where}: {run.stopped}" for run, where in ((mine, here), (theirs, there)) if run.stopped
@@ -306,6 +304,12 @@ def _difference_at(recording: Recording, pair: _Pair, number: int) -> Difference
             state, its = contrasted(state, its)
             return Difference(index, command, f"{place} is {state} {here}, but {its} {there}")
     return Difference(index, command, f"the outcomes {here} and {there} differ, but not on every run")
+
+
+def _last_entry(recording: Recording, run: Replayed) -> str:
+    """Describes the entry at which a replay has ended."""
+    is_activation = any(run.index == change.index for change in recording.changes)
+    return "the activation of a version" if is_activation else _command(run.command)
 
 
 def _command(data: bytes) -> str:

@@ -137,17 +137,17 @@ class _Observer:
         async with aclosing(replay.apply_entries()) as entries:
             async for entry in entries:
                 self._alone.format = self._request.recording.format_at(entry.index)
-                # A failed upgrade fails on every node, and leaves the state unchanged.
-                if entry.command is not None:
-                    await self._observe_command(entry.command, entry)
+                await self._observe_entry(entry)
                 if self._is_finished:
                     return
 
-    async def _observe_command(self, command: bytes, entry: ReplayedEntry) -> None:
-        done = self._done
+    async def _observe_entry(self, entry: ReplayedEntry) -> None:
+        done, command = self._done, entry.command
         if entry.error is not None and is_node_fault(entry.error):
-            done.stopped, done.index, done.command = text_of(entry.error), entry.index, command
+            done.stopped, done.index, done.command = text_of(entry.error), entry.index, command or b""
             return
+        if command is None:
+            return  # any other failure of an activation happens on every node, and leaves the state unchanged
 
         self._count += 1
         self._record_outcome(entry)

@@ -136,3 +136,16 @@ async def test_an_activation_after_the_last_command_counts(load: Load, tmp_path:
     second = load(PROGRAM, SECOND, RESET, {"command()": "command(since=2)"})
     await run(tmp_path, first, second, shutdown_snapshot_timeout=0)
     assert "version 2 of the state machine is active" in difference(rehearse(tmp_path, first, second, "node-1"))["text"]
+
+
+@pytest.mark.parametrize("later_starts", [0, pytest.param(1, marks=pytest.mark.deep)])
+async def test_a_node_fault_in_a_logged_activation_is_reported(load: Load, tmp_path: Path, later_starts: int) -> None:
+    (needed := tmp_path / "needed").touch()
+    hook = f"@on_activation(2)\n    def fill(self) -> None: open({str(needed)!r}).close()"
+    second = load(PROGRAM, SECOND, {"#more": hook})
+    await run(tmp_path, load(PROGRAM), second, *[second] * later_starts, shutdown_snapshot_timeout=0)
+    needed.unlink()
+
+    found = difference(rehearse(tmp_path, second, second, "node-1"))
+    assert found["command"] == "the activation of a version"
+    assert "a node would stop" in found["text"] and "FileNotFoundError" in found["text"]
