@@ -19,7 +19,7 @@ def frame(
     status: Status, disk: Disk | None, overview: Overview | None, is_ready: bool, now: float, *, is_sql: bool = False
 ) -> dict[str, Any]:
     """Returns the page's data. `overview` is None if the state could not be read in time."""
-    notices = _notices(status, overview, now)
+    notices = _notices(status, overview, now, is_sql=is_sql)
     return {
         "now": now,
         "node": status.node_id,
@@ -40,7 +40,7 @@ def frame(
     }
 
 
-def _notices(status: Status, overview: Overview | None, now: float) -> list[tuple[str, bool]]:
+def _notices(status: Status, overview: Overview | None, now: float, *, is_sql: bool) -> list[tuple[str, bool]]:
     """Returns texts, some of them empty, each with whether it makes `raftify_cli health` fail."""
     quota, expires, verification = status.quota, status.certificate_expires, status.verification
     problems = {
@@ -51,7 +51,10 @@ def _notices(status: Status, overview: Overview | None, now: float) -> list[tupl
         **{f"the background task {task.name} keeps failing": True for task in status.failing_tasks},
     }
     notices = [(f"{text}; for details, run raftify_cli status", True) for text, found in problems.items() if found]
-    notices.append((status.store_alarm or status.store_notice or "", bool(status.store_alarm)))
+    if is_sql or status.store_alarm:
+        notices.append((status.store_alarm or status.store_notice or "", bool(status.store_alarm)))
+    elif status.store_notice:  # its text has the paths of source files
+        notices.append(("this node has warnings about its class; for details, run raftify_cli status", False))
     notices += [(str(member), False) for member in status.slow_members]
     if status.switch_blocker:  # its text has paths and names from the schema
         notices.append(("this node is not ready for the switch to pages; for details, run raftify_cli status", False))

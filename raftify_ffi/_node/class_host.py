@@ -9,9 +9,10 @@ from .._apply.faults import LocalFault
 from .._errors import RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode
-from .._replicated.api.nodes import Machine, MachineHost
+from .._replicated.api.nodes import Finding, Machine, MachineHost
 from .release_checks import ReleaseChecks
 from .running import RunningNode
+from .store_reports import StoreReports
 
 _STATUS_POLL_INTERVAL_S: Final = 0.01
 
@@ -20,12 +21,20 @@ class ClassHost(MachineHost):
     """It is attached to the machine from when the engine has opened the node until the node has stopped."""
 
     def __init__(
-        self, node: RunningNode, native: NativeNode, machine: Machine, checks: ReleaseChecks | None, last_index: int
+        self,
+        node: RunningNode,
+        native: NativeNode,
+        machine: Machine,
+        checks: ReleaseChecks | None,
+        reports: StoreReports,
+        last_index: int,
     ) -> None:
         """`last_index` is the end of the log at this start."""
         self._node = node
         self._native = native
         self._size = machine.size
+        self._findings = machine.findings
+        self._reports = reports
         self._last_index = last_index
         if checks is not None:
             self.code_checks = checks.code
@@ -42,6 +51,10 @@ class ClassHost(MachineHost):
         except RaftError as error:  # this must not count as a failed activation
             raise LocalFault(f"cannot read the activation at index {index}: {error}") from error
         return versions.hashes.get(index, "")
+
+    def report_finding(self, finding: Finding) -> None:
+        self._node.log.warning("%s", finding.text)
+        self._reports.set_notice("mistakes", self._findings.notice(), is_alarm=False)
 
     def refresh_quota(self) -> None:
         quota = self._node.status().quota

@@ -46,6 +46,7 @@ from .._util.cancel_scope import cancel_all
 from .._util.threads import in_thread
 from .changed_code import CodeWatch
 from .hash_writer import HashWriter
+from .own_replay import OwnReplayCheck
 from .running import RunningNode
 
 _CLOSE_POLL_INTERVAL_S: Final = 0.05
@@ -76,6 +77,8 @@ class ReplayCheck(ReplayChecks):
         self._last_index = 0
         self._slices = self._slices_to_check()
         self._comparison = HashComparison(machine, self._slices)
+        #: Takes the place of that comparison if no other release has recorded hashes.
+        self._own_replay: OwnReplayCheck | None = None
         if any(one.is_last for one in self._slices):
             code.replayed.set_checked_index(self._slices[0].index)
         #: The index at which other hashes were reported, or 0.
@@ -102,6 +105,9 @@ class ReplayCheck(ReplayChecks):
 
         self._restored_index = (report["snapshot"] or {}).get("index", 0)
         self._last_index = report["last_index"]
+        return self._slices_after_snapshot(passes)
+
+    def _slices_after_snapshot(self, passes: list[list[HashedSlice]]) -> list[HashedSlice]:
         slices = []
         for one in passes:
             if one[0].index > self._restored_index and one[0].digest_version == self._machine.digest_version:
@@ -187,7 +193,12 @@ class ReplayCheck(ReplayChecks):
     def begin(self, snapshot_index: int) -> None:
         """Called when the engine has opened the directory, before anything is applied."""
         self._restored_index = snapshot_index
-        self.is_comparing = bool(self._slices)
+        if not self._slices:
+            passes = self._hashes.passes()
+            own = [one for one in passes if self._pair(one[0].release).likeness is not Likeness.DIFFERENT]
+            self._own_replay = OwnReplayCheck(self._machine, self._slices_after_snapshot(own))
+            self._comparison = self._own_replay.comparison
+        self.is_comparing = self._comparison.next_index is not None
 
     @property
     def may_refuse_state(self) -> bool:
@@ -217,6 +228,11 @@ class ReplayCheck(ReplayChecks):
         return next_index is not None and index >= next_index
 
     async def check_state_at(self, index: int) -> None:
+        if self._own_replay is not None:
+            await self._own_replay.check_state_at(index)
+            self.is_comparing = self._comparison.next_index is not None
+            return
+
         restored_index = self._restored_index
         try:
             difference = await self._comparison.compare(index)

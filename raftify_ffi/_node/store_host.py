@@ -148,7 +148,8 @@ class StoreHost:
             self.checks.begin(status.held_index, status.snapshot_index)
         if self.machine is not None:
             last_index = max(status.held_index, status.snapshot_index)
-            self.machine.attach(ClassHost(node, native, self.machine, self.checks, last_index))
+            self.machine.attach(ClassHost(node, native, self.machine, self.checks, self._reports, last_index))
+            self.machine.check_calls()
 
         if self.machine is not None and any(self.machine.facts.timed.values()) and node.directory is not None:
             self.contact = LeaderContact(node, self.machine, Path(node.directory))

@@ -138,6 +138,8 @@ class _Running(threading.local):
     keeps_rows_in: int | None = None
     #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
     assigned_tables: Any = None
+    #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
+    row_log: Any = None
 
 
 RUNNING: Final = _Running()

@@ -37,6 +37,8 @@ def rehearse(
     process, with a different clock and set order. If the class has a new version, the upgrade is tested on the final
     state.
 
+    The mistakes that a node would warn about go to stderr, and do not change the exit code.
+
     To use code from another directory, give its file: `--against ../before/bank.py:Accounts`. Nothing is written to
     DIR, and the node may be running.
     """
@@ -53,6 +55,9 @@ def rehearse(
         found = None if directory is None else rehearse(Path(directory), new, old)
     except ProcessFailed as error:
         raise InvalidUsage(error.reason) from error
+
+    for warning in (*new.described.warnings, *(found.warnings if found else ())):
+        click.echo(_render.printable(f"warning: {warning}"), err=True)
 
     changes = None
     if old is not None:
@@ -148,6 +153,7 @@ def _report_replay(found: Rehearsal, changes: Review | None, against: str | None
     difference, first = found.difference, found.first_raised
     if _render.wants_json(output):
         told = asdict(found) | {"notes": _notes(changes, found)}
+        del told["warnings"]  # they are on stderr
         told["first_raised"] = None if first is None else {"index": first[0], "text": first[1]}
         _render.print_json(told if changes is None else told | _changes_as_json(changes))
     else:

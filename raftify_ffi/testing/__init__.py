@@ -17,7 +17,7 @@ Internal modules:
 
 from __future__ import annotations
 
-from ._check import CheckFailed, check
+from ._check import CheckFailed, CheckWarning, check
 from ._cluster import Cluster, Node, RaftClusters, quick_config
 from ._ports import free_ports
 from ._script import Call, at, call
@@ -25,6 +25,7 @@ from ._script import Call, at, call
 __all__ = [
     "Call",
     "CheckFailed",
+    "CheckWarning",
     "Cluster",
     "Node",
     "RaftClusters",

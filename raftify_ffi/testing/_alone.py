@@ -39,6 +39,10 @@ class Alone:
         """Formats the result of a command."""
         return repr(answer if self.machine is None or not answer else msgpack.decode(answer))
 
+    def warnings(self) -> list[str]:
+        """Returns what a node would have logged about mistakes in the class."""
+        return [] if self.machine is None else self.machine.findings.texts()
+
     def ask(self, query: str, arguments: bytes, path: bytes = b"") -> None:
         """Runs a query on a `Replicated` object, or on its part at `path`."""
         assert self.machine is not None

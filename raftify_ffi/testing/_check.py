@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
@@ -33,6 +34,10 @@ class CheckFailed(AssertionError):
         self.script = list(script)
 
 
+class CheckWarning(UserWarning):
+    """`check` found a mistake that a node would warn about, such as a call of the clock in a command."""
+
+
 class _Found(NamedTuple):
     kind: str
     #: The number of the step; 0 stands for the state before the first one.
@@ -46,7 +51,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     """Checks that a state machine is deterministic.
 
     The commands run in several processes with different hash seeds, time zones and clocks, with a snapshot and a
-    restore after each command.
+    restore after each command. Each mistake that a node would warn about is issued as a `CheckWarning`.
 
     Args:
         store: The state machine's class, or a function that creates one. It must be defined at module level.
@@ -61,11 +66,14 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     one = store()
     steps = steps_of(one, commands)
     first = b""
+    mistakes: list[str] = []
     if isinstance(one, Replicated):
         machine = Machine(one)
         if machine.bootstrap.problems:
             raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.bootstrap.problems), [])
         first = machine.bootstrap.entry
+        machine.check_calls()
+        mistakes += machine.findings.texts()
     else:
         inspect_store(one)
     with ExitStack() as stack:
@@ -75,9 +83,13 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
             request = Request(steps, first, detail)
             for process in processes:
                 process.ask(request)
-            return _first_fault([process.answer(Answer) for process in processes])
+            answers = [process.answer(Answer) for process in processes]
+            mistakes.extend(answers[0].warnings)
+            return _first_fault(answers)
 
         found = look(steps)
+        for text in mistakes:
+            warnings.warn(text, CheckWarning, stacklevel=2)
         if found is None:
             return
         steps, found = _shortest(look, steps, found)

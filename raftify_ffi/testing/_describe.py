@@ -30,6 +30,8 @@ class Described(msgspec.Struct):
     release: Release | None = None
     #: The versions that must not be activated, each with the reason.
     obstacles: dict[int, str] = {}
+    #: What a node would log about the calls in the class's source.
+    warnings: list[str] = []
 
 
 async def describe(factory: Callable[[], Any], request: Describe) -> Described:
@@ -45,7 +47,8 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     code = fingerprint_of(machine.declared, reached_files=reached_files)
     source = source_digests_of(machine.declared, reached_files=reached_files)
     release = release_of(machine.declared, code, source)
-    return Described(versions, file, files, release, dict(machine.facts.obstacles))
+    machine.check_calls()
+    return Described(versions, file, files, release, dict(machine.facts.obstacles), alone.warnings())
 
 
 def _application_files(package: str) -> dict[str, str]:

@@ -62,6 +62,8 @@ class Rehearsal:
     #: What the activation took, and the most bytes of memory that its process used. None without a new version.
     activation_seconds: float | None = None
     activation_peak_memory: int | None = None
+    #: What a node would log about mistakes in the class during the replay.
+    warnings: tuple[str, ...] = ()
 
 
 class Program(NamedTuple):
@@ -237,6 +239,7 @@ def _compare(recording: Recording, pairs: list[_Pair], states_at: list[int]) -> 
         compared,
         mine.activation_seconds,
         mine.activation_peak_memory,
+        tuple(mine.warnings),
     )
 
 

@@ -28,10 +28,11 @@ async def replay(factory: Callable[[], Any], request: Request) -> Answer:
             await alone.apply(request.first, Applied(1, 1, LOG_CLOCK_START))
         return alone
 
-    plain = await _run_through(await begun(), request, faults)
+    first = await begun()
+    plain = await _run_through(first, request, faults)
     again = await _run_through(await begun(), request, [])
     restored = await _run_restored(await begun(), lambda: Alone(factory()), request, faults)
-    return Answer(plain, again, restored, faults)
+    return Answer(plain, again, restored, faults, first.warnings())
 
 
 def _record(request: Request, number: int, outcome: str, state: State, trace: Trace | None = None) -> Record:
@@ -72,6 +73,8 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault]) -> l
     for number, step in enumerate(request.steps, start=1):
         outcome, error, trace = await _step(alone, request, number)
         after = await alone.state()
+        if alone.machine is not None:
+            await alone.machine.check_shared_objects()
         if error is not None and not step.query and is_node_fault(error):
             faults.append(Fault("stops", number, text_of(error)))
         if before != after:

@@ -60,6 +60,8 @@ class Replayed(msgspec.Struct):
     #: What that activation took, and the most bytes of memory that the process used in it.
     activation_seconds: float | None = None
     activation_peak_memory: int | None = None
+    #: What a node would log about mistakes in the class, during the replay and at a snapshot after it.
+    warnings: list[str] = []
 
 
 async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed:
@@ -77,6 +79,10 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
         return done
 
     await _Observer(alone, request, done).follow(replay)
+    if alone.machine is not None and alone.machine.has_begun:
+        await alone.machine.check_shared_objects()
+    done.warnings = alone.warnings()
+
     if alone.machine is not None and not done.stopped:
         done.version, done.newest = alone.versions()
         if request.until == request.recording.count and not request.details:

@@ -111,6 +111,8 @@ class Answer(msgspec.Struct):
     #: The run with a snapshot and a restore before each step.
     restored: list[Record]
     faults: list[Fault]
+    #: What a node would log about mistakes in the class.
+    warnings: list[str] = []
 
 
 #: The name and the path of a query.

@@ -70,7 +70,7 @@ REPLICATED_LAYERS = [
     ["table"],
     ["definition"],
     ["timed", "versions"],
-    ["digest", "size", "snapshot"],
+    ["digest", "mistakes", "size", "snapshot"],
     ["machine"],
     ["releases"],
     ["api"],

@@ -6,6 +6,8 @@ from ..machine.host import MachineHost
 from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine, machine_of
 from ..machine.queries import answer_local_query
+from ..mistakes.findings import Finding
+from ..mistakes.replay import differing_replay
 from ..releases.cluster_check import ClusterView, Outcome
 from ..releases.comparison import Comparison, unused_upgrade
 from ..releases.dry_run import first_difference
@@ -35,6 +37,7 @@ __all__ = [
     "ClusterView",
     "CodeChecks",
     "Comparison",
+    "Finding",
     "HashComparison",
     "HashedSlice",
     "Likeness",
@@ -62,6 +65,7 @@ __all__ = [
     "check_row_defaults",
     "conflict_with_member",
     "difference_text",
+    "differing_replay",
     "digest_module",
     "fingerprint_of",
     "first_difference",

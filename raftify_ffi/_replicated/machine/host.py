@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..mistakes.findings import Finding
 from .checkpoints import ReplayChecks
 from .code_checks import CodeChecks
 
@@ -22,6 +23,9 @@ class MachineHost:
         It is empty if the entry has none, and None if the host has no log.
         """
         return None
+
+    def report_finding(self, finding: Finding) -> None:
+        """Called once with each mistake that was found in the class."""
 
     def refresh_quota(self) -> None:
         """Passes the cluster's current quota to `StateSize.set_limit`."""

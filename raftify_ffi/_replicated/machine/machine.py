@@ -37,9 +37,13 @@ from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
 from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
 from ..index_gaps import MIN_GAP, IndexGap, merged
+from ..mistakes.calls import find_calls
+from ..mistakes.changed_rows import RowCheck
+from ..mistakes.findings import Findings
+from ..mistakes.shared_objects import find_shared_objects
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
-from ..snapshot.rows import Reading, head_of, snapshot_of
+from ..snapshot.rows import Pacer, Reading, head_of, snapshot_of
 from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
@@ -73,6 +77,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     watched: Watched
     #: Exists once there is a state.
     _dispatcher: Dispatcher
+    _row_check: RowCheck
 
     def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
         """A blank object has not run `__init__`, so it cannot be the initial state of a cluster."""
@@ -94,6 +99,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.node_host = MachineHost()
         #: The warnings that have already been logged.
         self._warned: set[str] = set()
+        self.findings = Findings(lambda finding: self.node_host.report_finding(finding))
 
         #: The object passed to the node. It holds the state of the newest version.
         self._own = state
@@ -143,6 +149,17 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def detach(self) -> None:
         """Called when the node has stopped. The state stays readable."""
         self.node_host = MachineHost()
+
+    def check_calls(self) -> None:
+        """Adds to `findings` the calls in the class's source that are not deterministic."""
+        self.findings.add(find_calls(self.declared[max(self.declared)]))
+
+    async def check_shared_objects(self) -> None:
+        """Adds to `findings` the objects that are stored twice. No command may run meanwhile."""
+        pacer = Pacer()
+        for findings in find_shared_objects(self.state):
+            self.findings.add(findings)
+            await pacer.rest()
 
     def blank_copy(self) -> Machine:
         """Returns a machine of the same class that has no state, and repeats no warnings."""
@@ -251,6 +268,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         name_at, signature_at = dispatcher.name_offset, dispatcher.by_prefix.get
         has_inactive = self._has_inactive
         is_shared = has_inactive or bool(self.interface.parts)
+        row_check = self._row_check
+        watches_rows = row_check.has_tables and not has_inactive  # a row does not store its inactive fields
 
         def apply(entry: bytes) -> bytes:
             index, term, time_us = next(positions)
@@ -276,6 +295,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 RUNNING.moment = moment
                 if has_inactive:
                     RUNNING.drafts = Drafts(moment.version, moment._format)
+            if watches_rows:
+                command = (signature.signature if isinstance(signature, PartMethod) else signature).where
+                if command not in row_check.finished:
+                    RUNNING.row_log = row_check.log
             try:
                 answer = signature.run(state, arguments)
             except BaseException as error:
@@ -283,10 +306,14 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 raise
             finally:
                 moment._entry = None
+                if watches_rows:
+                    RUNNING.row_log = None
                 if is_shared:
                     RUNNING.moment = None
                     if has_inactive:
                         RUNNING.drafts = None
+            if watches_rows and row_check.log.uses:
+                self.findings.add(row_check.after_command(command, state))
             if moment._changed is not None:
                 self.watched.ran(signature)
             if len(attributes) != self._attributes and (strays := self._remove_undeclared()):
@@ -306,6 +333,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
         self._remove_undeclared()
+        if self._row_check.log.uses:
+            self._row_check.count_run(signature.where)
         if isinstance(error, Refused):
             if self.interface.format >= REFUSED_SUBCLASS_FORMAT:
                 error._include_subclass()
@@ -382,6 +411,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
         self._dispatcher = Dispatcher(interface, self.versions, self._moment, self.part_methods)
+        self._row_check = RowCheck(interface)
         self.part_methods.clear()
         self.query_routes = Recent()
         self.watched.forget()
@@ -420,6 +450,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
             )
         if not self.has_begun:
             return b""
+        await self.check_shared_objects()
         return await snapshot_of(self.interface, self.state, self._moment, self.versions, self.warn_once)
 
     def reached(self, index: int) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections import deque
 from collections.abc import Iterable
 from itertools import zip_longest
@@ -39,14 +41,19 @@ class HashComparison:
         self._slices.clear()
         self._digests.abandon_pass()
 
-    async def compare(self, index: int) -> ReplayDifference | None:
-        """Hashes the slices that follow this entry. Raises `CannotCheck`, or the error of a digest."""
+    async def compare(self, index: int, deadline: float = math.inf) -> ReplayDifference | None:
+        """Hashes the slices that follow this entry. Raises `CannotCheck`, or the error of a digest.
+
+        The whole comparison ends with the first slice that finishes after `deadline`.
+        """
         pacer = Pacer()
         while self._slices and self._slices[0].index <= index:
             recorded = self._slices.popleft()
             label = await self._differing_label(recorded)
             if label is not None:
                 return ReplayDifference(label, recorded)
+            if time.monotonic() > deadline:
+                self.cancel()
             await pacer.rest()
         return None
 

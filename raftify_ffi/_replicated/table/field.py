@@ -55,6 +55,7 @@ class TableType:
         self.as_dict: Any = dict[arguments]  # type: ignore[valid-type,misc]
         #: Whether the rows contain a dataclass or a Struct.
         self.has_objects = any(field_names(cls) is not None for _, cls in self._value.classes)
+        self.has_mutable_rows = not self._value.fixed
         self._encode = ResultEncoder(self._value).encode
         #: Values that were stored in an older class version lack the fields that were added since.
         self.decode = Codec(kind_at(self._value, 0)).read_result

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterator, ValuesView
 from typing import Any, TypeVar
 
+from ..context import RUNNING
 from .byte_table import end_of_prefix
 from .field import TableBackedMapping
+from .row_log import RowUse
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -41,13 +43,23 @@ class Table(TableBackedMapping[K, V]):
     __slots__ = ()
 
     def __getitem__(self, key: K) -> V:
-        if (data := self._data.get(self._key(key))) is None:
+        encoded_key = self._key(key)
+        if (data := self._data.get(encoded_key)) is None:
             raise KeyError(key)
         value: V = self._type.decode(data)
+        if RUNNING.row_log is not None and self.declared and self.declared.has_mutable_rows:
+            self._log_use(encoded_key, data, value, is_write=False)
         return value
 
     def __setitem__(self, key: K, value: V) -> None:
-        self._data.put(self._key(key), self._type.encode(value))
+        encoded_key, data = self._key(key), self._type.encode(value)
+        self._data.put(encoded_key, data)
+        if RUNNING.row_log is not None and self.declared and self.declared.has_mutable_rows:
+            self._log_use(encoded_key, data, value, is_write=True)
+
+    def _log_use(self, key: bytes, data: bytes, value: V, *, is_write: bool) -> None:
+        if RUNNING.row_log is not None:  # a scan may outlive its command
+            RUNNING.row_log.add(RowUse(self._data, self._type, key, data, value, is_write))
 
     def __iter__(self) -> Iterator[K]:
         return (self._type.key.decode(key) for key, _ in self._data.scan())
@@ -86,7 +98,17 @@ class Table(TableBackedMapping[K, V]):
                 min((one for one in (high, end_of_prefix(first)) if one is not None), default=None),
             )
         decode_key, decode = declared.key.decode, declared.decode
-        return ((decode_key(key), decode(data)) for key, data in self._data.scan(low, high, reverse))
+        rows = self._data.scan(low, high, reverse)
+        if RUNNING.row_log is not None and declared.has_mutable_rows:
+            return self._logged_rows(rows)
+        return ((decode_key(key), decode(data)) for key, data in rows)
+
+    def _logged_rows(self, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
+        declared = self._type
+        for encoded_key, data in rows:
+            key, value = declared.key.decode(encoded_key), declared.decode(data)
+            self._log_use(encoded_key, data, value, is_write=False)
+            yield key, value
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._data.scan(start)

@@ -1,0 +1,36 @@
+"""Compares a replay with the hashes that the same release has recorded. It only warns (S47, checked replay)."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import Final
+
+from .._replicated.api.nodes import HashComparison, HashedSlice, Machine, differing_replay
+
+#: Hashing may take this share of the time since the start, or the minimum. The rest of a large state is not compared.
+_TIME_SHARE: Final = 0.1
+_MIN_BUDGET_S: Final = 0.1
+
+
+class OwnReplayCheck:
+    def __init__(self, machine: Machine, slices: Iterable[HashedSlice]) -> None:
+        self._machine = machine
+        self.comparison = HashComparison(machine, slices)
+        self._started_at = time.monotonic()
+        self._spent_s = 0.0
+
+    async def check_state_at(self, index: int) -> None:
+        now = time.monotonic()
+        budget = max(_MIN_BUDGET_S, _TIME_SHARE * (now - self._started_at))
+        try:
+            difference = await self.comparison.compare(index, deadline=now + budget - self._spent_s)
+        except Exception:  # such hashes say nothing about this replay
+            self.comparison.cancel()
+            return
+        self._spent_s += time.monotonic() - now
+
+        if difference is not None:
+            self.comparison.cancel()
+            machine = self._machine
+            machine.findings.add(differing_replay(machine.interface, difference.label, difference.recorded.index))

@@ -1,0 +1,9 @@
+"""Warnings about mistakes in an application's class. These checks only report, and swallow their own errors.
+
+- `findings.py`: what was found, and its text. `silencing.py`: the comment that turns a warning off.
+- `calls.py`: the calls of the clock and of random generators that a command can reach. `sources.py`: which functions
+  those are. `names.py`: what the names in a function refer to. `logged_values.py`: the values that are only logged.
+- `shared_objects.py`: objects that are stored twice. `object_walk.py`: a bounded walk over a state.
+- `changed_rows.py`: rows of tables that were changed, and not assigned again.
+- `replay.py`: the warning for a replay that differs under the same release.
+"""

@@ -1,0 +1,110 @@
+"""Finds the rows of tables that a command has changed in place. A table holds encoded copies, so it loses that change."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from ..definition.interface import Interface
+from ..table.field import TableType
+from ..table.row_log import RowLog, RowUse
+from ..table.typed import Table
+from .findings import Check, Finding
+from .object_walk import objects_in_state, objects_within
+from .silencing import is_field_silenced
+
+#: The check encodes each row again, so it watches only the first runs of a command that use a row.
+_MAX_WATCHED_RUNS: Final = 100
+
+
+class RowCheck:
+    """Watches the commands of one class version."""
+
+    def __init__(self, interface: Interface) -> None:
+        #: The class and the name of each table with mutable rows that has no warning yet, by its name in messages.
+        self._fields = {
+            table.where: (cls, name)
+            for _, cls, layout in interface.owners()
+            for name, table in layout.tables.items()
+            if issubclass(table.cls, Table) and table.has_mutable_rows
+        }
+        self.has_tables = bool(self._fields)
+        self.log = RowLog()
+        self._runs: Counter[str] = Counter()
+        #: The commands that are no longer watched.
+        self.finished: set[str] = set()
+
+    def after_command(self, command: str, state: Any) -> list[Finding]:
+        """Called when a command that has used rows has returned."""
+        findings = []
+        with suppress(Exception):  # it runs the application's code, such as `__post_init__`
+            for where in self._tables_with_lost_changes(state):
+                cls, name = self._fields.pop(where)
+                if not is_field_silenced(Check.ROW, cls, name):
+                    findings.append(_finding(command, where, name))
+        self.count_run(command)
+        return findings
+
+    def count_run(self, command: str) -> None:
+        """Ends a run that has used rows, whether it has returned or raised."""
+        self.log.clear()
+        self._runs[command] += 1
+        if self._runs[command] >= _MAX_WATCHED_RUNS:
+            self.finished.add(command)
+
+    def _tables_with_lost_changes(self, state: Any) -> set[str]:
+        if self.log.lacks_writes:
+            return set()
+
+        changed = []
+        for use in self._latest_uses():
+            if use.declared.where in self._fields and use.is_current and (data := _changed_data(use)):
+                changed.append((use, data))
+        if not changed:
+            return set()
+
+        # A changed row is not lost if the command has stored it, or a copy of it, somewhere else.
+        writes = [use for use in self.log.uses if use.is_write]
+        written_data = {use.data for use in writes}
+        changed_ids = {id(use.value) for use, _ in changed}
+        stored = objects_within(use.value for use in writes if id(use.value) not in changed_ids)
+        lost_ids = changed_ids.difference(map(id, stored))
+        lost = [use for use, data in changed if id(use.value) in lost_ids and data not in written_data]
+        if lost:
+            lost_ids.difference_update(id(value) for _, value in objects_in_state(state))
+        return {use.declared.where for use in lost if id(use.value) in lost_ids}
+
+    def _latest_uses(self) -> Iterator[RowUse]:
+        """Yields the uses after which the command has assigned neither that key nor that object."""
+        assigned_keys, assigned_objects = set(), set()
+        for use in reversed(self.log.uses):
+            key = id(use.rows), use.key
+            if key not in assigned_keys and id(use.value) not in assigned_objects:
+                yield use
+            if use.is_write:
+                assigned_keys.add(key)
+                assigned_objects.add(id(use.value))
+
+
+def _changed_data(use: RowUse) -> bytes | None:
+    """Returns the encoding of the command's object, unless that is still the stored row."""
+    declared: TableType = use.declared
+    try:
+        data = declared.encode(use.value)
+    except TypeError:  # the command has turned its copy into something else than a row
+        return None
+
+    # A row from an older class version has another encoding, even if it is unchanged.
+    is_unchanged = data == use.data or data == declared.encode(declared.decode(use.data))
+    return None if is_unchanged else data
+
+
+def _finding(command: str, where: str, name: str) -> Finding:
+    problem = f"{command} changed a row of {where} without assigning it again, so the change was not stored"
+    advice = (
+        f"A Table holds copies of its values. After the change, write `self.{name}[key] = row`. If it should not be "
+        "stored, change a copy of the row instead"
+    )
+    return Finding(Check.ROW, where, problem, advice, f"the declaration of {where}")

@@ -1,0 +1,251 @@
+"""Works out what the expressions in a function refer to, without running any code of the application.
+
+The result is the object itself if it exists outside the call, an `Instance` if only its type is known, a `Bound` method,
+or `UNKNOWN`.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import datetime
+import functools
+import importlib.util
+import inspect
+import random
+import sys
+import types
+import typing
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from ..definition.methods import Method
+from ..definition.replicated import Replicated, layout_of
+
+UNKNOWN: Final[Any] = object()
+
+_ITEM_METHODS: Final = ("get", "pop", "setdefault")
+#: An unknown object that has such an attribute is more likely a built-in one than a record.
+_BUILTIN_ATTRIBUTES: Final = frozenset(
+    name for cls in (dict, list, set, str, bytes, int, datetime.datetime, random.Random) for name in dir(cls)
+)
+
+
+class Instance(NamedTuple):
+    annotation: Any
+
+
+class Bound(NamedTuple):
+    function: types.FunctionType
+    #: What its first parameter refers to.
+    receiver: Any
+
+
+def is_a(value: Any, classes: Any) -> bool:
+    """Unlike `isinstance`, it does not make a lazy proxy load its object."""
+    return issubclass(type(value), classes)
+
+
+def class_of(value: Any) -> Any:
+    """Returns the class of an object or an `Instance`."""
+    if not is_a(value, Instance):
+        return type(value)
+    return typing.get_origin(value.annotation) or value.annotation
+
+
+def instance_of(annotation: Any) -> Any:
+    """Ignores `Annotated`, and the None of an optional value."""
+    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is typing.Annotated:
+        return instance_of(arguments[0])
+    if origin in (typing.Union, types.UnionType):
+        options = [one for one in arguments if one is not type(None)]
+        return instance_of(options[0]) if len(options) == 1 else UNKNOWN
+    return Instance(annotation) if is_a(origin or annotation, type) and annotation is not Any else UNKNOWN
+
+
+class Attributes:
+    """Looks up attributes. `classes` are those that the state and the commands' arguments can hold."""
+
+    def __init__(self, classes: Iterable[type[Any]]) -> None:
+        self._classes = list(dict.fromkeys(classes))
+        self._field_types = functools.cache(_field_types)
+        self.of_class = functools.cache(_class_attribute)
+        self._of_unknown = functools.cache(self._guess)
+
+    def get(self, owner: Any, name: str) -> Any:
+        if owner is UNKNOWN:
+            return self._of_unknown(name)
+        if is_a(owner, types.ModuleType):
+            return object.__getattribute__(owner, "__dict__").get(name, UNKNOWN)
+        if is_a(owner, random.Random) or (is_a(owner, type) and issubclass(owner, datetime.date)):
+            return getattr(owner, name, UNKNOWN)
+        if is_a(owner, type):
+            return bind(self.of_class(owner, name), owner, receiver=None)
+
+        cls = class_of(owner)
+        if not is_a(owner, Instance):
+            value = inspect.getattr_static(owner, name, UNKNOWN)
+            return bind(value, cls, owner) if value is self.of_class(cls, name) else value
+        if name in self._field_types(cls):
+            return instance_of(self._field_types(cls)[name])
+        return bind(self.of_class(cls, name), cls, Instance(cls))
+
+    def _guess(self, name: str) -> Any:
+        """Assumes that a method is that of a class in the state, if nothing else there has its name."""
+        if name in _BUILTIN_ATTRIBUTES:
+            return UNKNOWN
+        owners = [
+            cls for cls in self._classes if self.of_class(cls, name) is not UNKNOWN or name in self._field_types(cls)
+        ]
+        found = self.get(Instance(owners[0]), name) if len(owners) == 1 else UNKNOWN
+        return found if is_a(found, Bound) else UNKNOWN
+
+
+def _class_attribute(cls: type[Any], name: str) -> Any:
+    return next((vars(base)[name] for base in cls.__mro__ if name in vars(base)), UNKNOWN)
+
+
+def _field_types(cls: type[Any]) -> dict[str, Any]:
+    with suppress(Exception):  # the names in annotations need not resolve
+        if not issubclass(cls, Replicated):
+            return typing.get_type_hints(cls)
+
+        layout = layout_of(cls)
+        fields = {name: kind.annotation for name, kind in layout.fields.items()}
+        for name, part in layout.parts.items():
+            fields[name] = part.cls if part.key is None else types.GenericAlias(dict, (part.key.annotation, part.cls))
+        return fields
+    return {}
+
+
+def bind(attribute: Any, cls: type[Any], receiver: Any) -> Any:
+    """Returns what an attribute of a class yields on an object, or on the class itself if `receiver` is None."""
+    if is_a(attribute, staticmethod):
+        return attribute.__func__
+    if is_a(attribute, classmethod):
+        return Bound(attribute.__func__, cls)
+    if is_a(attribute, (property, functools.cached_property)):
+        getter = attribute.fget if is_a(attribute, property) else attribute.func
+        return UNKNOWN if receiver is None else Bound(getter, receiver)
+
+    function = attribute.function if is_a(attribute, Method) else attribute
+    if is_a(function, types.FunctionType):
+        return Bound(function, Instance(cls) if receiver is None else receiver)
+    return attribute
+
+
+class Scope:
+    """The names of one function. A variable refers to whatever the source has last assigned to it."""
+
+    def __init__(self, function: types.FunctionType, receiver: Any, attributes: Attributes) -> None:
+        self._globals = function.__globals__
+        self._receiver = receiver
+        self._attributes = attributes
+
+        code = function.__code__
+        self.variables: dict[str, Any] = dict.fromkeys((*code.co_varnames, *code.co_cellvars), UNKNOWN)
+        for name, cell in zip(code.co_freevars, function.__closure__ or ()):
+            self.variables[name] = UNKNOWN
+            with suppress(ValueError):  # the cell is empty
+                self.variables[name] = cell.cell_contents
+
+    def declare_parameters(self, arguments: ast.arguments, receiver: Any = UNKNOWN) -> None:
+        positional = [*arguments.posonlyargs, *arguments.args]
+        for one in filter(None, (*positional, *arguments.kwonlyargs, arguments.vararg, arguments.kwarg)):
+            annotation = UNKNOWN if one.annotation is None else self.resolve(one.annotation)
+            self.variables[one.arg] = instance_of(annotation) if is_a(annotation, type) else UNKNOWN
+        if positional and receiver is not UNKNOWN:
+            self.variables[positional[0].arg] = receiver
+
+    def assign(self, target: ast.expr, value: Any) -> None:
+        if isinstance(target, ast.Name):
+            self.variables[target.id] = value
+        elif isinstance(target, (ast.Tuple, ast.List)):
+            item_types = _type_arguments(value) if class_of(value) is tuple else ()
+            is_known = len(item_types) == len(target.elts)
+            for number, inner in enumerate(target.elts):
+                self.assign(inner, instance_of(item_types[number]) if is_known else UNKNOWN)
+
+    def add_import(self, statement: ast.Import | ast.ImportFrom) -> None:
+        """Knows only the modules that are loaded already."""
+        for alias in statement.names:
+            if isinstance(statement, ast.Import):
+                module = alias.name if alias.asname else alias.name.partition(".")[0]
+                self.variables[alias.asname or module] = sys.modules.get(module, UNKNOWN)
+                continue
+
+            relative = "." * statement.level + (statement.module or "")
+            with suppress(ImportError):
+                origin = sys.modules.get(importlib.util.resolve_name(relative, self._globals.get("__package__")))
+                self.variables[alias.asname or alias.name] = getattr(origin, "__dict__", {}).get(alias.name, UNKNOWN)
+
+    def resolve(self, node: ast.expr) -> Any:
+        if isinstance(node, ast.Name):
+            namespaces = (self.variables, self._globals, vars(builtins))
+            return next((names[node.id] for names in namespaces if node.id in names), UNKNOWN)
+        if isinstance(node, ast.Attribute):
+            return self._attribute(node)
+        if isinstance(node, ast.Subscript):
+            container = self.resolve(node.value)
+            return container if isinstance(node.slice, ast.Slice) else _item_of(container)
+        if isinstance(node, ast.Call):
+            return self._result_of(node)
+        return UNKNOWN
+
+    def element_of(self, node: ast.expr) -> Any:
+        """Returns what a loop over the expression yields."""
+        container = self.resolve(node)
+        arguments = _type_arguments(container)
+        return instance_of(arguments[0]) if arguments and class_of(container) is not tuple else UNKNOWN
+
+    def _attribute(self, node: ast.Attribute) -> Any:
+        if isinstance(node.value, ast.Call) and self.resolve(node.value.func) is super:
+            return self._inherited(node.attr)
+
+        owner = self.resolve(node.value)
+        is_opaque = is_a(owner, Bound)  # the result of a property
+        return self._attributes.get(UNKNOWN if is_opaque else owner, node.attr)
+
+    def _inherited(self, name: str) -> Any:
+        cls = self._receiver if is_a(self._receiver, type) else class_of(self._receiver)
+        defining_class = self.variables.get("__class__")
+        if not is_a(defining_class, type) or defining_class not in cls.__mro__:
+            return UNKNOWN
+
+        bases = cls.__mro__[cls.__mro__.index(defining_class) + 1 :]
+        attribute = next((vars(base)[name] for base in bases if name in vars(base)), UNKNOWN)
+        return bind(attribute, cls, Instance(cls))
+
+    def _result_of(self, call: ast.Call) -> Any:
+        if not isinstance(call.func, ast.Attribute):
+            return self._result_of_function(self.resolve(call.func), call)
+
+        owner, name = self.resolve(call.func.value), call.func.attr
+        arguments = _type_arguments(owner)
+        if arguments and name in _ITEM_METHODS:
+            return _item_of(owner)
+        if arguments and name == "values":
+            return Instance(types.GenericAlias(list, arguments[-1:]))
+        if arguments and name in ("items", "scan"):
+            return Instance(types.GenericAlias(list, (types.GenericAlias(tuple, arguments),)))
+        if is_a(owner, (types.ModuleType, type)):
+            return self._result_of_function(self._attributes.get(owner, name), call)
+        return UNKNOWN
+
+    def _result_of_function(self, function: Any, call: ast.Call) -> Any:
+        if call.args and any(function is one for one in (list, sorted, reversed)):
+            return self.resolve(call.args[0])
+        return Instance(function) if is_a(function, type) and function is not type else UNKNOWN
+
+
+def _type_arguments(value: Any) -> tuple[Any, ...]:
+    return typing.get_args(value.annotation) if is_a(value, Instance) else ()
+
+
+def _item_of(container: Any) -> Any:
+    arguments = _type_arguments(container)
+    if arguments and issubclass(class_of(container), (Mapping, list)):
+        return instance_of(arguments[-1])
+    return UNKNOWN

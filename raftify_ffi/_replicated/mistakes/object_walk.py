@@ -1,0 +1,109 @@
+"""Visits a bounded number of the objects in a state. Of a large container, it visits the oldest and the newest items."""
+
+from __future__ import annotations
+
+import enum
+import functools
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
+
+from ..codec.compare import field_names
+from ..context import attributes_of
+from ..definition.replicated import Replicated, layout_of
+
+_MAX_VISITS: Final = 12_000
+_MAX_ITEMS_PER_END: Final = 500
+_MAX_DEPTH: Final = 32
+_MUTABLE_CONTAINERS: Final = (dict, list, set, bytearray)
+_LIBRARY: Final = __name__.partition(".")[0]
+
+
+class Place(NamedTuple):
+    #: Such as `Depot.parcels[…].labels`. It has no keys, because they may be secrets.
+    path: str
+    #: The innermost `Replicated` class on the path, and its field.
+    owner: type[Any]
+    field: str
+
+
+def objects_in_state(state: Any) -> Iterator[tuple[Place, Any]]:
+    """Yields the values in the application's fields. Each field of the root class gets an equal share of the visits."""
+    fields = list(_fields_of(state, type(state).__name__))
+    for place, value in fields:
+        yield from islice(_walk(place, value), _MAX_VISITS // len(fields))
+
+
+def objects_within(values: Iterable[Any]) -> Iterator[Any]:
+    """Yields these values, and what they contain."""
+    walks = (_walk(Place("", object, ""), value) for value in values)
+    return (value for _, value in islice(chain.from_iterable(walks), _MAX_VISITS))
+
+
+def is_mutable(value: Any) -> bool:
+    """Returns whether the object itself can change, whatever it contains."""
+    return _is_mutable_class(type(value))
+
+
+@functools.lru_cache(maxsize=256)
+def _is_mutable_class(cls: Any) -> bool:
+    if issubclass(cls, (*_MUTABLE_CONTAINERS, Replicated)):
+        return True
+    options = getattr(cls, "__struct_config__", None) or getattr(cls, "__dataclass_params__", None)
+    return options is not None and not options.frozen and not issubclass(cls, enum.Enum)
+
+
+def _walk(place: Place, value: Any) -> Iterator[tuple[Place, Any]]:
+    stack: list[Iterator[tuple[Place, Any]]] = [iter([(place, value)])]
+    while stack:
+        found = next(stack[-1], None)
+        if found is None:
+            stack.pop()
+        else:
+            yield found
+            if len(stack) < _MAX_DEPTH:
+                stack.append(_children(*found))
+
+
+def _children(place: Place, value: Any) -> Iterator[tuple[Place, Any]]:
+    if isinstance(value, (dict, list, tuple)):
+        inner = Place(f"{place.path}[…]", place.owner, place.field)
+        for item in _from_both_ends(value.values() if isinstance(value, dict) else value):
+            yield inner, item
+    elif isinstance(value, Replicated):
+        yield from _fields_of(value, place.path)
+    else:
+        for name in _record_fields(type(value)):
+            yield Place(f"{place.path}.{name}", place.owner, place.field), getattr(value, name, None)
+
+
+def _from_both_ends(items: Any) -> Iterator[Any]:
+    alternating = chain.from_iterable(zip(items, reversed(items)))
+    return islice(alternating, min(len(items), 2 * _MAX_ITEMS_PER_END))
+
+
+def _fields_of(owner: Any, path: str) -> Iterator[tuple[Place, Any]]:
+    attributes = attributes_of(owner)
+    for name in _application_fields(type(owner)):
+        if name in attributes:
+            yield Place(f"{path}.{name}", type(owner), name), attributes[name]
+
+
+@functools.lru_cache(maxsize=256)
+def _record_fields(cls: Any) -> tuple[str, ...]:
+    """A restore runs `__post_init__`, which may share the record's contents again."""
+    if hasattr(cls, "__post_init__") or issubclass(cls, enum.Enum):
+        return ()
+    return field_names(cls) or ()
+
+
+@functools.lru_cache(maxsize=256)
+def _application_fields(cls: Any) -> tuple[str, ...]:
+    """Returns the parts, and the fields that can hold mutable objects, without those that the library declares."""
+    layout = layout_of(cls)
+    names = [name for name, kind in layout.fields.items() if not kind.fixed and name not in layout.tables]
+    names += layout.parts
+
+    bases = [base for base in cls.__mro__ if issubclass(base, Replicated) and base is not Replicated]
+    of_library = [layout_of(base).attributes for base in bases if base.__module__.partition(".")[0] == _LIBRARY]
+    return tuple(name for name in names if not any(name in attributes for attributes in of_library))

@@ -1,0 +1,65 @@
+"""Reads the comments `# raftify: ignore[name]`, which turn off a warning for one line or field."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import inspect
+import linecache
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from ..definition.interface import Interface
+from .findings import Check
+
+_COMMENT: Final = re.compile(r"#\s*raftify:\s*ignore(?:\[(?P<names>[^\]]*)\])?")
+
+
+def is_line_silenced(check: Check, file: str, node: ast.expr) -> bool:
+    """The comment may be on any line of the expression."""
+    return _has_comment(check, linecache.getlines(file)[node.lineno - 1 : node.end_lineno])
+
+
+def is_field_silenced(check: Check, cls: type[Any], name: str) -> bool:
+    """The comment may be on the field's declaration in the class or in any of its bases."""
+    return any(_has_comment(check, _declaration(base, name)) for base in cls.__mro__)
+
+
+def is_state_field_silenced(check: Check, interface: Interface, name: str) -> bool:
+    """`name` is a field's name within the state, such as `shops.orders`."""
+    field = interface.fields.get(name)
+    if field is None:
+        return False
+    return is_field_silenced(check, field.above[-1].cls if field.above else interface.cls, field.attribute)
+
+
+def _declaration(cls: type[Any], name: str) -> list[str]:
+    with suppress(Exception):  # the class may have no source
+        # `inspect.getsource` would parse the whole file at each call.
+        lines = linecache.getlines(inspect.getfile(cls))
+        text = "".join(lines)
+        if _COMMENT.search(text):
+            spans = _declarations_in(text).get((cls.__name__, name), [])
+            return [line for span in spans for line in lines[span]]
+    return []
+
+
+@functools.lru_cache(maxsize=8)
+def _declarations_in(text: str) -> dict[tuple[str, str], list[slice]]:
+    """Returns the lines that declare each field in a file, by the names of its class and of the field."""
+    spans: dict[tuple[str, str], list[slice]] = {}
+    for definition in ast.walk(ast.parse(text)):
+        if not isinstance(definition, ast.ClassDef):
+            continue
+        for statement in definition.body:
+            if isinstance(statement, ast.AnnAssign):
+                key = definition.name, ast.unparse(statement.target)
+                spans.setdefault(key, []).append(slice(statement.lineno - 1, statement.end_lineno))
+    return spans
+
+
+def _has_comment(check: Check, lines: Iterable[str]) -> bool:
+    comments = [comment for line in lines for comment in _COMMENT.finditer(line)]
+    return any(one["names"] is None or check.value in re.findall(r"\w+", one["names"]) for one in comments)

@@ -1,0 +1,70 @@
+"""A node shows a class's mistakes in its log and its status, and keeps working."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftify_ffi import Raft
+from support.harness import QUICK_ELECTIONS, free_addrs, quick_config
+from support.polling import until
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
+from support.running.cli_runner import raftify_cli
+
+PROGRAM = """
+class Desk(Replicated):
+    ids: list[UUID] #ids
+    def __init__(self):
+        self.ids = []
+    @command
+    def open(self) -> None:
+        self.ids.append(uuid4())
+"""
+REPLAY = "the same release has replayed the log to another state: Desk.ids differs"
+
+
+def build(module: Any, addr: str, directory: Path) -> Raft[Any]:
+    """The node takes no final snapshot, so its next start replays the log."""
+    settings: Any = {"changed_code": "refuse", "verify_interval": 0, "shutdown_snapshot_timeout": 0}
+    return Raft.build(1, addr, module.Desk(), quick_config(directory, raft_config=QUICK_ELECTIONS, **settings))
+
+
+async def test_status_and_health_name_a_call_before_the_first_write(
+    load: Load, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (addr,) = free_addrs(1)
+    async with build(load(PROGRAM), addr, tmp_path) as raft:
+        await raft.wait_for(ready=True)
+        await until(lambda: raft.status.store_notice)
+        for command in ("status", "health"):
+            done = await asyncio.to_thread(raftify_cli, tmp_path, command, addr)
+            assert done.returncode == 0
+            assert "Desk.open calls uuid.uuid4()" in done.stdout
+
+    assert caplog.text.count("Use self.raft.random.uuid4()") == 1
+
+
+@pytest.mark.parametrize(
+    ("edits", "warning_count"),
+    [({}, 1), ({"(uuid4())": "(self.raft.random.uuid4())"}, 0), ({"#ids": "# raftify: ignore[replay]"}, 0)],
+    ids=["nondeterministic", "deterministic", "silenced"],
+)
+async def test_a_replay_by_the_same_release_is_compared(
+    load: Load, tmp_path: Path, caplog: pytest.LogCaptureFixture, edits: dict[str, str], warning_count: int
+) -> None:
+    module = load(PROGRAM, edits)
+    (addr,) = free_addrs(1)
+    for _ in range(2):
+        async with build(module, addr, tmp_path) as raft:
+            await raft.wait_for(ready=True)
+            await raft.call(module.Desk.open)
+            await raft.verify()
+            await raft.verify()  # the status then has all earlier reports
+            status = raft.status
+
+    assert status.error is None
+    assert (status.store_notice or "").count(REPLAY) == caplog.text.count(REPLAY) == warning_count

@@ -1,0 +1,58 @@
+"""`check` and `rehearse` report the mistakes that a node warns about."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from raftify_ffi import Raft
+from raftify_ffi.testing import CheckWarning, call, check
+from support.harness import QUICK_ELECTIONS, free_addrs, quick_config
+from support.running.cli_runner import raftify_cli
+from support.running.source_modules import module_of
+
+PROGRAM = """
+import time
+from raftify_ffi import Replicated, Table, command
+
+class Depot(Replicated):
+    rows: Table[int, list[int]]
+    left: list[int]
+    right: list[int]
+    def __init__(self):
+        self.rows, self.left, self.right = {1: []}, [], []
+    @command
+    def stamp(self) -> float:
+        return time.time()
+    @command
+    def share(self) -> None:
+        self.rows[1].append(1)
+        self.left = self.right
+"""
+PROBLEMS = ["Depot.stamp calls time.time()", "changed a row of Depot.rows", "in both Depot.left and Depot.right"]
+
+
+def test_check_issues_warnings_and_passes(tmp_path: Path) -> None:
+    depot = module_of(tmp_path / "checked_depot.py", PROGRAM).Depot
+    with pytest.warns(CheckWarning) as caught:
+        check(depot, [call(depot.share)])
+
+    assert len(caught) == len(PROBLEMS)
+    for problem, warning in zip(PROBLEMS, caught):
+        assert problem in str(warning.message)
+        assert warning.filename == __file__
+
+
+async def test_rehearse_prints_warnings_and_passes(tmp_path: Path) -> None:
+    depot = module_of(tmp_path / "rehearsed_depot.py", PROGRAM).Depot
+    config = quick_config(tmp_path, raft_config=QUICK_ELECTIONS, shutdown_snapshot_timeout=0)
+    async with Raft.build(1, free_addrs(1)[0], depot(), config) as raft:
+        await raft.wait_for(ready=True)
+        await raft.call(depot.share)
+
+    done = await asyncio.to_thread(raftify_cli, tmp_path, "rehearse", "node-1", "--store", "rehearsed_depot:Depot")
+    assert done.returncode == 0, done.stderr
+    for problem in PROBLEMS:
+        assert done.stderr.count(problem) == 1

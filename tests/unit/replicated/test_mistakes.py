@@ -1,0 +1,393 @@
+"""A class's mistakes get a warning, and correct classes get none."""
+
+from __future__ import annotations
+
+import ast
+import random
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+from raftify_ffi import Refused, Replicated, kit
+from raftify_ffi._replicated.definition.replicated import versions_of
+from raftify_ffi._replicated.mistakes.calls import find_calls
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
+from support.replicated.replica import Replica
+from support.running.doc_examples import ROOT, blocks
+
+DESK = """
+import functools, logging, math, os, random, secrets, time, uuid
+from time import time as clock
+log = logging.getLogger("desk")
+GENERATOR = random.Random(1)
+def stamp():
+    return time.time()
+def countdown(n):
+    return countdown(n - 1) if n else 0
+def timed(function):
+    @functools.wraps(function)
+    def wrapper(*args):
+        start = time.perf_counter()
+        try:
+            return function(*args)
+        finally:
+            elapsed = time.perf_counter() - start
+            if elapsed > 1:
+                log.warning("took %s", elapsed)
+    return wrapper
+@dataclass
+class Ticket:
+    subject: str = ""
+    id: UUID = field(default_factory=uuid4) #id
+    def update(self):
+        self.subject = str(time.time_ns())
+    def touch(self):
+        self.subject = str(time.monotonic())
+    @property
+    def is_old(self):
+        return date.today().year > 2000
+class Note(msgspec.Struct):
+    at: float = msgspec.field(default_factory=lambda: stamp())
+class Base(Replicated):
+    def _inherited(self):
+        return os.urandom(4)
+class Desk(Base, version=2):
+    tickets: dict[str, Ticket]
+    value: str
+    def __init__(self):
+        self.tickets, self.value = {}, str(uuid4())
+    def _inherited(self):
+        return super()._inherited()
+    def _find(self, key):
+        return self.tickets[key]
+    def _keep(self, value):
+        self.value = str(value)
+    @timed
+    def _decorated(self):
+        return self._inherited()
+    @timed
+    def _harmless(self):
+        return 1
+    @query
+    def now(self) -> float:
+        return time.time()
+    @command
+    def run(self, key: str) -> None:
+        BODY
+    #more
+"""
+
+
+def calls_in(cls: type[Any]) -> list[str]:
+    versions = versions_of(cls)
+    return list(dict.fromkeys(finding.text for finding in find_calls(versions[max(versions)])))
+
+
+def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
+    return load(DESK, {"BODY": body.replace("\n", "\n        ")}, *edits).Desk
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("self._keep(uuid.uuid4())", "calls uuid.uuid4()"),
+        ("self._keep(clock())", "Use self.raft.now"),
+        ("self._keep(stamp())", "calls time.time()"),
+        ("self._keep(datetime.now().isoformat())", "calls datetime.now()"),
+        ("self._keep(time.strftime('%Y'))", "calls time.strftime()"),
+        ("self._keep(random.choice(key))", "Use self.raft.random"),
+        ("self._keep(random.random())", "calls random.random()"),
+        ("self._keep(GENERATOR.randint(1, 6))", "calls random.randint()"),
+        ("self._keep(random.Random().random())", "calls random.Random()"),
+        ("random.seed()\nself._keep(random.random())", "calls random.random()"),
+        ("self._keep(secrets.token_hex())", "pass it as an argument"),
+        ("self._keep(self._inherited())", "calls os.urandom()"),
+        ("self._keep(self._decorated())", "calls os.urandom()"),
+        ("self._keep(self.now())", "calls time.time()"),
+        ("from uuid import uuid1 as new\nself._keep(new())", "calls uuid.uuid1()"),
+        ("now = time.time\nself._keep(now())", "calls time.time()"),
+        ("self._keep(sorted(key, key=lambda _: random.random()))", "calls random.random()"),
+        ("self.tickets[key] = Ticket(key)", "omits Ticket.id"),
+        ("self._keep(Note())", "omits Note.at, whose default factory calls time.time()"),
+        ("self.tickets[key].update()", "calls time.time_ns()"),
+        ("for _, one in self.tickets.items():\n    one.update()", "calls time.time_ns()"),
+        ("self._find(key).touch()", "calls time.monotonic()"),
+        ("self._keep([one for one in self.tickets.values() if one.is_old])", "calls date.today()"),
+        ("now = time.time()\nlog.info('%s', now)\nself._keep(now)", "calls time.time()"),
+        ("kept = self._keep(time.time())\nlog.info('%s', kept)", "calls time.time()"),
+        ("log.info(stamp())\nself._keep(stamp())", "calls time.time()"),
+        ("self._keep(math.log(random.random()))", "calls random.random()"),
+        ("if self.raft.version >= 2:\n    self._keep(uuid4())", "calls uuid.uuid4()"),
+        ("self._keep(uuid4())  # raftify: ignore[row]", "calls uuid.uuid4()"),
+    ],
+)
+def test_a_reachable_call_gets_one_warning(load: Load, body: str, expected: str) -> None:
+    (warning,) = calls_in(desk(load, body))
+    assert expected in warning
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "self._keep((self.raft.now, self.raft.random.uuid4(), self.raft.random.choice(key)))",
+        "self._keep(uuid.uuid5(uuid.NAMESPACE_DNS, key))",
+        "self._keep(secrets.compare_digest(key, key))",
+        "self._keep(time.strftime('%Y', time.gmtime(self.raft.now)))",
+        "self._keep(datetime.fromtimestamp(self.raft.now))",
+        "self._keep(random.Random(self.raft.index).random())",
+        "generator = random.Random()\ngenerator.seed(key)\nself._keep(generator.random())",
+        "random.seed(key)\nself._keep(random.random())",
+        "GENERATOR.seed(key)\nself._keep(GENERATOR.random())",
+        "log.info('at %s', time.time())\nprint(datetime.now())\nlogging.debug(stamp())",
+        "start = time.time()\nself._keep(key)\nlog.debug(f'{time.time() - start}')",
+        "self._keep(self._harmless() + countdown(3))",
+        "self.tickets[key] = Ticket(key, self.raft.random.uuid4())",
+        "self.tickets[key] = Ticket(id=UUID(key))",
+        "self.tickets[key] = Ticket(**{'id': UUID(key)})",
+        "self.tickets.update({})\nother = {}\nother.update({})",
+        "time = self.raft.random\nself._keep(time.time())",
+        "if self.raft.version < 2:\n    self._keep(uuid4())",
+        "if self.raft.version >= 2:\n    return\nself._keep(uuid4())",
+        "self._keep(uuid4())  # raftify: ignore[call]",
+        "self._keep(uuid4())  # raftify: ignore",
+    ],
+)
+def test_a_deterministic_command_gets_no_warning(load: Load, body: str) -> None:
+    assert calls_in(desk(load, body)) == []
+
+
+def test_a_warning_names_the_line_and_how_to_silence_it(load: Load) -> None:
+    cls = desk(load, "self._keep(uuid4())")
+    file = Path(str(sys.modules[cls.__module__].__file__))
+    line = file.read_text().splitlines().index("        self._keep(uuid4())") + 1
+
+    (warning,) = calls_in(cls)
+    assert warning.startswith(f"{file}:{line}: Desk.run calls uuid.uuid4()")
+    assert "`# raftify: ignore[call]`" in warning
+
+
+def test_a_default_factory_can_be_silenced_at_its_field(load: Load) -> None:
+    assert calls_in(desk(load, "self.tickets[key] = Ticket()", {"#id": "# raftify: ignore[call]"})) == []
+
+
+def test_a_class_without_source_gets_no_warning(load: Load) -> None:
+    cls = desk(load, "self._keep(uuid4())")
+    Path(str(sys.modules[cls.__module__].__file__)).write_text("")
+    assert calls_in(cls) == []
+
+
+def test_alarms_activations_upgrades_and_new_parts_are_read(load: Load) -> None:
+    program = """
+class Room(Replicated):
+    id: UUID
+    def __init__(self):
+        self.id = uuid4()
+class Old(Replicated, name="House"):
+    pass
+class House(Timed, version=2, before=Old):
+    rooms: dict[str, Room]
+    def upgrade(self, old):
+        self.id = uuid4()
+    def on_alarm(self, name):
+        self.id = uuid4()
+    @on_activation(2)
+    def fill(self) -> None:
+        self.id = uuid4()
+"""
+    names = {warning.split()[1] for warning in calls_in(load(program).House)}
+    assert names == {"Room.__init__", "House.upgrade", "House.on_alarm", "House.fill"}
+
+
+DEPOT = """
+import copy, dataclasses
+from raftify_ffi import Refused
+@dataclass
+class Parcel:
+    labels: list[str] = field(default_factory=list)
+    weight: int = 0
+@dataclass(frozen=True)
+class Address:
+    street: str
+@dataclass
+class Crate:
+    parcels: list[Parcel]
+    def __post_init__(self):
+        self.first = self.parcels[:1]
+class Shelf(Replicated):
+    parcels: list[Parcel]
+    rows: Table[int, Parcel]
+    def __init__(self):
+        self.parcels, self.rows = [], {1: Parcel()}
+    @command
+    def weigh(self) -> None:
+        self.rows[1].weight += 1
+class Depot(Replicated):
+    parcels: dict[int, Parcel]
+    waiting: list[Parcel] #waiting
+    addresses: list[Address]
+    shelves: dict[str, Shelf]
+    rows: Table[int, Parcel] #rows
+    crates: Table[int, Crate]
+    lists: Table[int, list[int]]
+    def __init__(self):
+        self.parcels, self.waiting, self.addresses, self.shelves = {1: Parcel()}, [], [], {"a": Shelf()}
+        self.rows, self.crates, self.lists = {1: Parcel(), 2: Parcel()}, {}, {}
+    @command
+    def run(self, number: int) -> None:
+        BODY
+"""
+
+
+def depot(load: Load, body: str, *edits: dict[str, str]) -> Replica:
+    return Replica(load(DEPOT, {"BODY": body.replace("\n", "\n        ")}, *edits).Depot, format=7)
+
+
+async def warnings_after_runs(replica: Replica) -> list[str]:
+    for _ in range(2):
+        with suppress(Refused, KeyError):
+            replica.call(type(replica.state).run, 1)
+        await replica.snapshot()
+    return replica.machine.findings.texts()
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        (
+            "self.waiting.append(self.parcels[1])",
+            "Parcel object is stored in both Depot.parcels[…] and Depot.waiting[…]",
+        ),
+        ("self.waiting = [Parcel()] * 2", "stored twice in Depot.waiting[…]"),
+        ("self.waiting = [copy.copy(self.parcels[1])]", "Depot.parcels[…].labels and Depot.waiting[…].labels"),
+        ("self.shelves['a'].parcels = self.waiting", "Depot.waiting and Depot.shelves[…].parcels"),
+        ("self.shelves['b'] = self.shelves['a']", "Shelf object is stored twice in Depot.shelves[…]"),
+        ("self.parcels = {n: Parcel() for n in range(9000)}\nself.waiting = [self.parcels[8999]]", "Depot.waiting"),
+        ("self.rows[1].weight += 1", "Depot.run changed a row of Depot.rows"),
+        ("self.rows.get(1).labels.append('a')", "Depot.rows"),
+        ("for row in self.rows.values():\n    row.weight += 1", "Depot.rows"),
+        ("self.lists.setdefault(self.raft.index, []).append(1)", "Depot.lists"),
+        ("row = self.rows[1]\nself.rows[1] = row\nrow.weight += 1", "Depot.rows"),
+        (
+            "one, other = self.rows[1], self.rows[2]\none.weight += 1\nother.weight -= 1\nself.rows[1] = one",
+            "Depot.rows",
+        ),
+        ("self.shelves['a'].weigh()", "Shelf.rows"),
+    ],
+)
+async def test_a_shared_object_or_a_lost_change_gets_one_warning(load: Load, body: str, expected: str) -> None:
+    (warning,) = await warnings_after_runs(depot(load, body))
+    assert expected in warning
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "self.waiting.append(copy.deepcopy(self.parcels[1]))",
+        "self.addresses = [Address('High Street')] * 2",
+        "self.rows[1] = self.rows[2] = self.parcels[1]",
+        "row = self.rows[1]\nrow.weight += 1\nself.rows[1] = row",
+        "row = self.rows[1]\nrow.weight += 1\nself.rows[1] = Parcel()",
+        "row = self.rows[1]\nrow.weight += 1\ndel self.rows[1]",
+        "self.rows.pop(1).weight += 1",
+        "row = self.rows[1]\nrow.weight += 1\nself.rows[3] = row",
+        "row = self.rows[1]\nrow.weight += 1\nself.rows[3] = dataclasses.replace(row)",
+        "row = self.rows[1]\nrow.weight += 1\nself.crates[3] = Crate([row])",
+        "row = self.rows[1]\nrow.weight += 1\nself.waiting.append(row)",
+        "row = Parcel()\nfor key in range(300):\n    row.weight = key\n    self.rows[key] = row",
+        "self.rows[1].weight += 1\nraise Refused('no')",
+    ],
+)
+async def test_a_correct_use_of_objects_and_rows_gets_no_warning(load: Load, body: str) -> None:
+    assert await warnings_after_runs(depot(load, body)) == []
+
+
+async def test_a_comment_on_a_field_silences_its_warning(load: Load) -> None:
+    comments = {"#waiting": "# raftify: ignore[shared]", "#rows": "# raftify: ignore[row]"}
+    replica = depot(load, "self.waiting.append(self.parcels[1])\nself.rows[1].weight += 1", comments)
+    assert await warnings_after_runs(replica) == []
+
+
+def test_only_the_first_runs_that_use_rows_are_watched(load: Load) -> None:
+    body = "if number:\n    self.rows[1].weight += number - 1"
+    for harmless_number, warning_count in ((0, 1), (1, 0)):
+        replica = depot(load, body)
+        for number in [harmless_number] * 100 + [2]:
+            replica.call(type(replica.state).run, number)
+        assert len(replica.machine.findings.texts()) == warning_count
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_rows_get_a_warning_exactly_if_a_dict_would_have_kept_a_change(load: Load, seed: int) -> None:
+    body = """for key, action in SCRIPT:
+    if action == "raise":
+        raise Refused("no")
+    row = self.rows.get(key, Parcel())
+    if action != "read":
+        row.weight += 1
+    if action == "assign":
+        self.rows[key] = row
+    if action == "delete":
+        self.rows.pop(key, None)"""
+    replica = depot(load, body)
+    module: Any = sys.modules[type(replica.state).__module__]
+    generator = random.Random(seed)
+
+    for _ in range(30):
+        keys = generator.sample(range(5), 3)
+        actions = generator.choices(["read", "assign", "delete", "change", "raise"], [3, 5, 2, 2, 1], k=3)
+        module.SCRIPT = list(zip(keys, actions))
+        loses_change = any(action == "change" and key in replica.state.rows for key, action in module.SCRIPT)
+
+        with suppress(Refused):
+            replica.call(module.Depot.run, 1)
+        assert bool(replica.machine.findings.texts()) == (loses_change and "raise" not in actions)
+        if replica.machine.findings.texts() or generator.random() < 0.2:
+            await replica.restart()
+
+
+def _classes_in(text: str, file: Path) -> Iterator[type[Any]]:
+    """Runs only the imports and definitions of a program. A fragment may lack what those need."""
+    file.write_text(text)
+    module = sys.modules[file.stem] = ModuleType(file.stem)
+    module.__file__ = str(file)
+    exec(
+        "from dataclasses import *\nfrom raftify_ffi import Replicated, Table, Timed, command, kit, query", vars(module)
+    )
+    try:
+        for statement in ast.parse(text).body:
+            if isinstance(statement, (ast.Import, ast.ImportFrom, ast.ClassDef, ast.FunctionDef)):
+                with suppress(ImportError, NameError):
+                    exec(compile(ast.Module([statement], []), file, "exec", dont_inherit=True), vars(module))
+
+        classes = [one for one in vars(module).values() if isinstance(one, type) and issubclass(one, Replicated)]
+        yield from (cls for cls in classes if cls.__module__ == file.stem)
+    finally:
+        del sys.modules[file.stem]
+
+
+def test_the_examples_and_the_manual_get_no_warning(tmp_path: Path) -> None:
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    texts = [block.text for page in pages for block in blocks(page) if block.language == "python"]
+    texts += [file.read_text() for file in (ROOT / "examples").rglob("*.py")]
+    programs = [text for text in texts if "class " in text and "@command" in text]
+
+    count = 0
+    for number, text in enumerate(programs):
+        for cls in _classes_in(text, tmp_path / f"program_{number}.py"):
+            count += 1
+            assert calls_in(cls) == [], text
+    assert count >= 10
+
+
+def test_the_kit_which_the_adapters_use_gets_no_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert calls_in(kit.SharedState) == []
+
+    # The library's code is normally not read.
+    monkeypatch.setattr("raftify_ffi._replicated.mistakes.calls.is_application", lambda name, *_: "raftify" in name)
+    assert calls_in(kit.SharedState) == []
