@@ -220,6 +220,7 @@ class Status:
     #: When the warnings about `certificate_expires` begin. None without TLS, or if the node is too old to report it.
     certificate_renewal_due: int | None = None
     #: A condition that the store reports. For SQL, it names a transaction that has held the write lock for seconds.
+    #: For a class, it lists the warnings about its code.
     store_notice: str | None = None
     #: The results that clients have not read yet. None if the node is not running, or is too old to report them.
     replies: ReplyStatus | None = None

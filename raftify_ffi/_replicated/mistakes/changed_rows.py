@@ -67,11 +67,12 @@ class RowCheck:
 
         # A changed row is not lost if the command has stored it, or a copy of it, somewhere else.
         writes = [use for use in self.log.uses if use.is_write]
-        written_data = {use.data for use in writes}
+        read_ids = {id(use.value) for use in self.log.uses if not use.is_write}
+        possible_copies = {use.data for use in writes if id(use.value) not in read_ids}
         changed_ids = {id(use.value) for use, _ in changed}
         stored = objects_within(use.value for use in writes if id(use.value) not in changed_ids)
         lost_ids = changed_ids.difference(map(id, stored))
-        lost = [use for use, data in changed if id(use.value) in lost_ids and data not in written_data]
+        lost = [use for use, data in changed if id(use.value) in lost_ids and data not in possible_copies]
         if lost:
             lost_ids.difference_update(id(value) for _, value in objects_in_state(state))
         return {use.declared.where for use in lost if id(use.value) in lost_ids}

@@ -20,7 +20,9 @@ def logged_nodes(tree: ast.FunctionDef | ast.Lambda, scope: Scope, *, is_result_
     nodes = list(ast.walk(tree))
     logged: set[ast.AST] = set()
     for node in nodes:
-        if (isinstance(node, ast.Expr) and _is_logging(node.value, scope)) or (isinstance(node, ast.Return) and is_result_logged):
+        if (isinstance(node, ast.Expr) and _is_logging(node.value, scope)) or (
+            isinstance(node, ast.Return) and is_result_logged
+        ):
             logged.update(ast.walk(node))
     if isinstance(tree, ast.Lambda) and is_result_logged:
         logged.update(nodes)
@@ -41,11 +43,16 @@ def _without_stored_arguments(node: ast.AST, scope: Scope) -> Iterator[ast.AST]:
     """Like `ast.walk`, without the arguments of the calls that may change the state."""
     yield node
     children: Iterable[ast.AST] = ast.iter_child_nodes(node)
-    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
-        if node.func.attr == "setdefault" or _is_method_of_state(scope.resolve(node.func)):
-            children = [node.func]
+    if isinstance(node, ast.Call) and _may_store_arguments(node.func, scope):
+        children = [node.func]
     for child in children:
         yield from _without_stored_arguments(child, scope)
+
+
+def _may_store_arguments(function: ast.expr, scope: Scope) -> bool:
+    if not isinstance(function, ast.Attribute):
+        return False
+    return function.attr == "setdefault" or _is_method_of_state(scope.resolve(function))
 
 
 def _is_method_of_state(function: Any) -> bool:

@@ -25,6 +25,8 @@ class Place(NamedTuple):
     #: The innermost `Replicated` class on the path, and its field.
     owner: type[Any]
     field: str
+    #: Whether it is within a record with `__post_init__`, which a restore runs again.
+    is_below_hook: bool = False
 
 
 def objects_in_state(state: Any) -> Iterator[tuple[Place, Any]]:
@@ -67,14 +69,15 @@ def _walk(place: Place, value: Any) -> Iterator[tuple[Place, Any]]:
 
 def _children(place: Place, value: Any) -> Iterator[tuple[Place, Any]]:
     if isinstance(value, (dict, list, tuple)):
-        inner = Place(f"{place.path}[…]", place.owner, place.field)
+        inner = Place(f"{place.path}[…]", place.owner, place.field, place.is_below_hook)
         for item in _from_both_ends(value.values() if isinstance(value, dict) else value):
             yield inner, item
     elif isinstance(value, Replicated):
         yield from _fields_of(value, place.path)
     else:
         for name in _record_fields(type(value)):
-            yield Place(f"{place.path}.{name}", place.owner, place.field), getattr(value, name, None)
+            is_below_hook = place.is_below_hook or hasattr(type(value), "__post_init__")
+            yield Place(f"{place.path}.{name}", place.owner, place.field, is_below_hook), getattr(value, name, None)
 
 
 def _from_both_ends(items: Any) -> Iterator[Any]:
@@ -91,10 +94,7 @@ def _fields_of(owner: Any, path: str) -> Iterator[tuple[Place, Any]]:
 
 @functools.lru_cache(maxsize=256)
 def _record_fields(cls: Any) -> tuple[str, ...]:
-    """A restore runs `__post_init__`, which may share the record's contents again."""
-    if hasattr(cls, "__post_init__") or issubclass(cls, enum.Enum):
-        return ()
-    return field_names(cls) or ()
+    return () if issubclass(cls, enum.Enum) else field_names(cls) or ()
 
 
 @functools.lru_cache(maxsize=256)

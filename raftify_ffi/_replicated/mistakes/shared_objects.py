@@ -28,7 +28,7 @@ def find_shared_objects(state: Any) -> Iterator[list[Finding]]:
                 continue
 
             shared_path = None
-            if not is_mutable(value):
+            if place.is_below_hook or not is_mutable(value):  # the hook may share it again
                 continue
             if id(value) not in first_places:
                 first_places[id(value)] = place, value  # the reference keeps the id unique

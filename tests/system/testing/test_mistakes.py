@@ -10,6 +10,8 @@ import pytest
 from raftify_ffi import Raft
 from raftify_ffi.testing import CheckWarning, call, check
 from support.harness import QUICK_ELECTIONS, free_addrs, quick_config
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
 from support.running.cli_runner import raftify_cli
 from support.running.source_modules import module_of
 
@@ -34,8 +36,8 @@ class Depot(Replicated):
 PROBLEMS = ["Depot.stamp calls time.time()", "changed a row of Depot.rows", "in both Depot.left and Depot.right"]
 
 
-def test_check_issues_warnings_and_passes(tmp_path: Path) -> None:
-    depot = module_of(tmp_path / "checked_depot.py", PROGRAM).Depot
+def test_check_issues_warnings_and_passes(load: Load) -> None:
+    depot = load(PROGRAM).Depot
     with pytest.warns(CheckWarning) as caught:
         check(depot, [call(depot.share)])
 

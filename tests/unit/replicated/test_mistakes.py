@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import ast
 import random
+import re
 import sys
-from collections.abc import Iterator
+import textwrap
 from contextlib import suppress
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -277,6 +277,7 @@ async def warnings_after_runs(replica: Replica) -> list[str]:
             "one, other = self.rows[1], self.rows[2]\none.weight += 1\nother.weight -= 1\nself.rows[1] = one",
             "Depot.rows",
         ),
+        ("one, other = self.rows[1], self.rows[2]\none.weight = other.weight = 1\nself.rows[1] = one", "Depot.rows"),
         ("self.shelves['a'].weigh()", "Shelf.rows"),
     ],
 )
@@ -329,7 +330,7 @@ async def test_rows_get_a_warning_exactly_if_a_dict_would_have_kept_a_change(loa
         raise Refused("no")
     row = self.rows.get(key, Parcel())
     if action != "read":
-        row.weight += 1
+        row.weight += 100**key  # a new row that equals a changed one would count as its copy
     if action == "assign":
         self.rows[key] = row
     if action == "delete":
@@ -351,38 +352,31 @@ async def test_rows_get_a_warning_exactly_if_a_dict_would_have_kept_a_change(loa
             await replica.restart()
 
 
-def _classes_in(text: str, file: Path) -> Iterator[type[Any]]:
-    """Runs only the imports and definitions of a program. A fragment may lack what those need."""
-    file.write_text(text)
-    module = sys.modules[file.stem] = ModuleType(file.stem)
-    module.__file__ = str(file)
-    exec(
-        "from dataclasses import *\nfrom raftify_ffi import Replicated, Table, Timed, command, kit, query", vars(module)
-    )
-    try:
-        for statement in ast.parse(text).body:
-            if isinstance(statement, (ast.Import, ast.ImportFrom, ast.ClassDef, ast.FunctionDef)):
-                with suppress(ImportError, NameError):
-                    exec(compile(ast.Module([statement], []), file, "exec", dont_inherit=True), vars(module))
-
-        classes = [one for one in vars(module).values() if isinstance(one, type) and issubclass(one, Replicated)]
-        yield from (cls for cls in classes if cls.__module__ == file.stem)
-    finally:
-        del sys.modules[file.stem]
+def definitions_in(program: str) -> str:
+    """Returns only the imports and definitions of a program. A fragment may lack what some of them need."""
+    kept = []
+    for statement in ast.parse(program).body:
+        is_future = getattr(statement, "module", "") == "__future__"
+        if isinstance(statement, (ast.Import, ast.ImportFrom, ast.ClassDef, ast.FunctionDef)) and not is_future:
+            body = textwrap.indent(ast.unparse(statement), "    ")
+            kept.append(f"try:\n{body}\nexcept (ImportError, NameError):\n    pass\n")
+    return "".join(kept)
 
 
-def test_the_examples_and_the_manual_get_no_warning(tmp_path: Path) -> None:
+def test_the_examples_and_the_manual_get_no_warning(load: Load) -> None:
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    texts = [block.text for page in pages for block in blocks(page) if block.language == "python"]
-    texts += [file.read_text() for file in (ROOT / "examples").rglob("*.py")]
-    programs = [text for text in texts if "class " in text and "@command" in text]
+    texts = [block.text for page in pages for block in blocks(page) if block.language in ("py", "python")]
+    texts += [file.read_text() for file in (ROOT / "examples" / "programs").glob("*.py")]
 
-    count = 0
-    for number, text in enumerate(programs):
-        for cls in _classes_in(text, tmp_path / f"program_{number}.py"):
-            count += 1
-            assert calls_in(cls) == [], text
-    assert count >= 10
+    classes = []
+    for text in texts:
+        if re.search(r"^class .*\((Replicated|Timed)", text, re.MULTILINE) and "@command" in text:
+            module = load(definitions_in(text))
+            classes += [one for one in vars(module).values() if getattr(one, "__module__", "") == module.__name__]
+
+    stores = [one for one in classes if isinstance(one, type) and issubclass(one, Replicated)]
+    assert len(stores) >= 15
+    assert [warning for store in stores for warning in calls_in(store)] == []
 
 
 def test_the_kit_which_the_adapters_use_gets_no_warning(monkeypatch: pytest.MonkeyPatch) -> None:
