@@ -31,7 +31,8 @@ from .sources import Source, Sources, generator_seeded_by
 
 _DEPLOYING: Final = (
     "To deploy that edit to an existing cluster, raise the class's version, mark each affected command with "
-    "`@command(changed=<version>)`, and stop each node gracefully, so that it replays nothing"
+    "`@command(changed=<version>)`, and stop each node gracefully, so that it replays nothing. Then run "
+    "`raftify_cli verify`, because the nodes may differ already"
 )
 _COMPARISONS: Final[dict[type, Callable[[int, int], bool]]] = {
     ast.Lt: operator.lt,
@@ -179,10 +180,21 @@ class _FunctionReader(ast.NodeVisitor):
         self._search = search
         self._file = function.__code__.co_filename
         self._tree = tree
-        self._scope = Scope(function, receiver, search.attributes)
-        self._scope.declare_parameters(tree.args, receiver)
-        self._logged = logged_nodes(tree, self._scope, is_result_logged=is_result_logged)
+        self._function = function
+        self._receiver = receiver
+        self._is_result_logged = is_result_logged
+        self._scope = self._new_scope()
         self._calls: list[_Call] = []
+
+    def _new_scope(self) -> Scope:
+        scope = Scope(self._function, self._receiver, self._search.attributes)
+        scope.declare_parameters(self._tree.args, self._receiver)
+        return scope
+
+    @functools.cached_property
+    def _logged(self) -> set[ast.AST]:
+        """Most functions reach no source, and never need this."""
+        return logged_nodes(self._tree, self._new_scope(), is_result_logged=self._is_result_logged)
 
     def read(self) -> list[_Call]:
         self._visit_body(self._tree)
@@ -298,7 +310,10 @@ class _FunctionReader(ast.NodeVisitor):
     visit_Attribute = visit_Name
 
     def _follow(self, target: Any, node: ast.expr) -> None:
-        self._calls += self._search.follow(target, is_result_logged=node in self._logged)
+        calls = self._search.follow(target, is_result_logged=False)
+        if calls and node in self._logged:
+            calls = self._search.follow(target, is_result_logged=True)
+        self._calls += calls
 
     def visit_Call(self, node: ast.Call) -> None:
         self.generic_visit(node)

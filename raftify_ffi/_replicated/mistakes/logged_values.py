@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from .names import Bound, Instance, Scope, is_a
 
-#: Those of loggers, and that of a histogram.
+#: The methods of loggers, and a histogram's `observe`.
 _LOGGING_METHODS: Final = ("debug", "info", "warning", "warn", "error", "exception", "critical", "log", "observe")
 
 

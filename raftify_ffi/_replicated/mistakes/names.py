@@ -16,7 +16,7 @@ import random
 import sys
 import types
 import typing
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -37,7 +37,7 @@ class Instance(NamedTuple):
 
 
 class Bound(NamedTuple):
-    function: types.FunctionType
+    function: Callable[..., Any]
     #: What its first parameter refers to.
     receiver: Any
 
@@ -66,12 +66,12 @@ def instance_of(annotation: Any) -> Any:
 
 
 class Attributes:
-    """Looks up attributes. `classes` are those that the state and the commands' arguments can hold."""
+    """Looks up attributes. `classes` lists the types in the state and in the commands' arguments."""
 
     def __init__(self, classes: Iterable[type[Any]]) -> None:
         self._classes = list(dict.fromkeys(classes))
         self._field_types = functools.cache(_field_types)
-        self.of_class = functools.cache(_class_attribute)
+        self.of_class: Callable[[Any, str], Any] = functools.cache(_class_attribute)
         self._of_unknown = functools.cache(self._guess)
 
     def get(self, owner: Any, name: str) -> Any:

@@ -44,7 +44,8 @@ def objects_within(values: Iterable[Any]) -> Iterator[Any]:
 
 def is_mutable(value: Any) -> bool:
     """Returns whether the object itself can change, whatever it contains."""
-    return _is_mutable_class(type(value))
+    cls: Any = type(value)
+    return _is_mutable_class(cls)
 
 
 @functools.lru_cache(maxsize=256)
@@ -75,8 +76,9 @@ def _children(place: Place, value: Any) -> Iterator[tuple[Place, Any]]:
     elif isinstance(value, Replicated):
         yield from _fields_of(value, place.path)
     else:
-        for name in _record_fields(type(value)):
-            is_below_hook = place.is_below_hook or hasattr(type(value), "__post_init__")
+        cls: Any = type(value)
+        for name in _record_fields(cls):
+            is_below_hook = place.is_below_hook or hasattr(cls, "__post_init__")
             yield Place(f"{place.path}.{name}", place.owner, place.field, is_below_hook), getattr(value, name, None)
 
 
@@ -87,9 +89,10 @@ def _from_both_ends(items: Any) -> Iterator[Any]:
 
 def _fields_of(owner: Any, path: str) -> Iterator[tuple[Place, Any]]:
     attributes = attributes_of(owner)
-    for name in _application_fields(type(owner)):
+    cls: Any = type(owner)
+    for name in _application_fields(cls):
         if name in attributes:
-            yield Place(f"{path}.{name}", type(owner), name), attributes[name]
+            yield Place(f"{path}.{name}", cls, name), attributes[name]
 
 
 @functools.lru_cache(maxsize=256)
@@ -99,7 +102,7 @@ def _record_fields(cls: Any) -> tuple[str, ...]:
 
 @functools.lru_cache(maxsize=256)
 def _application_fields(cls: Any) -> tuple[str, ...]:
-    """Returns the parts, and the fields that can hold mutable objects, without those that the library declares."""
+    """Returns the application's parts, and its fields that can hold mutable objects."""
     layout = layout_of(cls)
     names = [name for name, kind in layout.fields.items() if not kind.fixed and name not in layout.tables]
     names += layout.parts
