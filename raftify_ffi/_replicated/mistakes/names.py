@@ -70,7 +70,7 @@ class Attributes:
 
     def __init__(self, classes: Iterable[type[Any]]) -> None:
         self._classes = list(dict.fromkeys(classes))
-        self._field_types = functools.cache(_field_types)
+        self._field_types: Callable[[Any], dict[str, Any]] = functools.cache(_field_types)
         self.of_class: Callable[[Any, str], Any] = functools.cache(_class_attribute)
         self._of_unknown = functools.cache(self._guess)
 
