@@ -165,7 +165,7 @@ async def test_a_transaction_that_holds_the_lock_for_long_is_reported(
             holder = f"a transaction of process {os.getpid()} on {socket.gethostname()} has held the write lock for 36"
             (advice,) = (await _status.look([raft.addr], TIMEOUT)).advice()
             assert str(advice).startswith(holder)
-            assert frame(raft.status, None, None, True, 0)["warnings"][0].startswith(holder)
+            assert frame(raft.status, None, None, True, 0, is_sql=True)["warnings"][0].startswith(holder)
         await waiting
         await until(lambda: raft.status.store_notice is None)
     assert caplog.text.count("has held the write lock") == 1
