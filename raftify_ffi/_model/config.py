@@ -21,6 +21,7 @@ from .native_config import checked, invalid, kinds_of
 from .paths import check_not_key_text
 from .peers import InitialRole, Peer, Peers, checked_peers
 from .raft_config import LEGACY_OPTIONS, RaftConfig
+from .setting_names import explains_unknown_names
 from .sizes import DEFAULT_MAX_PROPOSAL_BYTES, Size
 from .tls import TlsConfig, checked_tls
 
@@ -79,6 +80,7 @@ DOWNTIME_PREFIX: Final = "downtime-"
 _CHANGED_CODE_POLICIES: Final = ("report", "refuse")
 
 
+@explains_unknown_names
 class Config:
     """The settings of a node.
 

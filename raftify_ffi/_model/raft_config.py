@@ -9,6 +9,7 @@ from typing import Any, Final
 from .._ffi.config import NativeConfig
 from .._ffi.durations import Duration, to_seconds
 from .native_config import checked, invalid, kinds_of
+from .setting_names import explains_unknown_names
 from .sizes import Size
 
 
@@ -32,6 +33,7 @@ _DURATIONS: Final = ("election_timeout", "heartbeat_interval")
 _PYTHON_ONLY_OPTIONS: Final = (*_DURATIONS, "read_only_option", "id", *LEGACY_OPTIONS)
 
 
+@explains_unknown_names
 @dataclass(frozen=True)
 class RaftConfig:
     """Raft protocol options, for `Config(raft_config=…)`. None selects the default.

@@ -10,12 +10,14 @@ from typing import Any, Final
 from .._errors import InvalidConfig
 from .native_config import checked, invalid
 from .paths import expand_path
+from .setting_names import explains_unknown_names
 
 _DAY_S: Final = 86_400
 #: The warning period for a node of an older release, which does not report when renewal is due.
 _DEFAULT_WARNING_S: Final = 30 * _DAY_S
 
 
+@explains_unknown_names
 @dataclass(frozen=True)
 class TlsConfig:
     """The certificates of a node or client, as paths of PEM files. Enables mutual TLS 1.3 on every connection.
