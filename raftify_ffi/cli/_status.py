@@ -102,16 +102,28 @@ class View:
         ]
 
     def held_up(self) -> str:
-        """Returns the members that block activation of the next state machine version, or an empty string if no
-        version is pending."""
+        """Returns what a pending version of the state machine is waiting for, or an empty string if there is none."""
         newest = self.newest()
         if newest is None or newest.versions is None:
             return ""
+        if failed := sorted(one.node_id for one in self.statuses if one.versions and one.versions.refused):
+            return (
+                f"the upgrade to version {newest.versions.in_force} failed on {_differences.nodes(failed)}, so deploy "
+                f"a fix, and run `raftify_cli version set {newest.addr} {newest.versions.in_force}`"
+            )
+
         following, known = newest.versions.in_force + 1, newest.versions.known
         late = [node for node in newest.members if following not in known.get(node, ())]
-        if not late or late == newest.members:
+        if late == newest.members:
             return ""
-        return f"version {following} is waiting for the new application on {_differences.nodes(late)}"
+        if late:
+            return f"version {following} is waiting for the new application on {_differences.nodes(late)}"
+        if self.switch_blockers():
+            return ""  # `advice` says what the SQL cluster is waiting for
+        return (
+            f"version {following} is on every member, but is not active yet: activate it with "
+            f"`raftify_cli version set {newest.addr} {following}`"
+        )
 
     def mixture(self) -> str:
         """Returns which members run which language, and what to do. Returns an empty text if it is the

@@ -123,6 +123,19 @@ def test_a_voter_that_stays_away_comes_with_the_commands_that_replace_and_remove
     assert View({"n:1": lost}).advice() == [], "nobody should begin anew after half a minute"
 
 
+def test_a_healthy_cluster_names_a_version_that_awaits_activation_or_has_failed() -> None:
+    known = {"1": [1, 2], "2": [1, 2], "3": [1, 2]}
+    leader = status_of(1, versions={"in_force": 1, "since_index": 0, "known": known})
+    answers = {"n:1": leader, "n:2": status_of(2), "n:3": status_of(3)}
+    healthy, why = View(answers).judge()
+    assert healthy and "version 2 is on every member, but is not active yet" in why
+    assert f"raftify_cli version set {leader.addr} 2" in why
+
+    answers["n:1"] = status_of(1, versions={"in_force": 2, "since_index": 5, "known": known, "refused": True})
+    healthy, why = View(answers).judge()
+    assert healthy and "the upgrade to version 2 failed on node 1" in why
+
+
 def test_a_healthy_cluster_says_whose_program_holds_a_version_up_and_whose_language_differs() -> None:
     known = {"1": [1, 2], "2": [1, 2], "3": [1]}
     languages = "nodes 1, 2 run Python 3.11 and node 3 runs Python 3.12"
