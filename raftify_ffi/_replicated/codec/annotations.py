@@ -28,7 +28,10 @@ SUPPORTED_TYPES: Final = (
     "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Enum, Literal, list, set, frozenset, tuple, dict, "
     "dataclasses, NamedTuple, TypedDict, msgspec.Struct and raftify_ffi.Json"
 )
-NOT_STATE_ADVICE: Final = "Keep what is not replicated state, such as a logger, at module level or in a ClassVar"
+NOT_STATE_ADVICE: Final = (
+    "Whatever commands change must be a declared field to be replicated, such as `next_id: int` for a counter. "
+    "Keep only what is not state, such as a logger, at module level or in a ClassVar"
+)
 
 _SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}
 _COLLECTION_TYPES: Final[dict[type[seen.Type], Any]] = {
