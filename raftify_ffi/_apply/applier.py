@@ -61,7 +61,8 @@ from .pause_notice import PauseNotice
 from .preparer import Preparer
 from .replies import OUTCOME, Replies, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
-from .snapshotter import Snapshotter
+from .snapshotter import SetNotice, Snapshotter
+from .traceback_log import TracebackLog
 
 #: How many exceptions are kept for local proposers to look up, unless more proposers are known to wait.
 _MAX_KEPT_EXCEPTIONS: Final = 1024
@@ -98,6 +99,7 @@ class Applier:
         durations: Histogram | None = None,
         spans: ApplySpans | None = None,
         tasks: TaskReports | None = None,
+        set_notice: SetNotice = lambda *notice: None,
     ) -> None:
         self._store = store
         self._stop_on_error = stop_on_error
@@ -129,6 +131,7 @@ class Applier:
         self._run = Run(waiters)
         self._replies = Replies(node, log)
         self._error_log = ErrorLog(log)
+        self.tracebacks = TracebackLog(log)
         #: Exceptions raised by `apply`, by index, for local proposers.
         self.raised: dict[int, BaseException] = {}
         #: The index of each exception that was kept, and its proposer's token.
@@ -142,7 +145,7 @@ class Applier:
             self._replies.send_prepare_command_size(store.quota.judged_command_size)
         self._preparer = Preparer(store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
-        self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log)
+        self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log, set_notice)
         #: Keeps a long activation from counting as a stuck command (S42, choice of leader).
         self._upgrade_notice = PauseNotice(node)
         self._digester = Digester(store.digests, self.scheduler, self._replies, log)
@@ -432,6 +435,7 @@ class Applier:
         if self._stop_on_error:
             self._apply_failed(request, index, error)
         text = text_of(error)
+        self.tracebacks.report("a command", error)
         if self._error_log.wants_details():
             self._error_log.tell(index, term_of(index, table), text, error, kind)
         else:

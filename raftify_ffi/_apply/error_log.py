@@ -1,7 +1,7 @@
 """Rate-limited logging of commands for which `apply` raised.
 
 Such an exception is the reply to the proposer, not a node fault. So only the first one is logged, followed by a count
-once a minute. At DEBUG level, each one is logged with its traceback.
+once a minute. At DEBUG level, each one is logged with its traceback. `traceback_log.py` warns of the first from each place.
 """
 
 from __future__ import annotations
@@ -47,9 +47,7 @@ class ErrorLog:
         meaning = "this is the command's outcome on every node, and is returned to its caller"
         if kind is DOUBTFUL:
             meaning = "this process may have caused that, so it is the command's outcome only if the other voters agree"
-        message = (
-            "apply raised at index %d: %s (%s; further exceptions are only counted, unless you enable DEBUG logging)"
-        )
+        message = "apply raised at index %d: %s (%s; enable DEBUG logging to see every exception)"
         self._log.info(message, index, text, meaning, extra=extra)
 
     def _sum_up(self) -> None:

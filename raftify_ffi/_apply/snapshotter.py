@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import traceback
+from collections.abc import Callable
 
 from .._errors import Closed, RaftError
 from .._ffi.logs import NodeLog
@@ -15,21 +16,34 @@ from .._ffi.node import NativeNode
 from .._model.store_interface import Store
 from .._model.store_requests import RestoreRequest, SnapshotRequest
 from .._util.allocator import release_free_memory, reserve
+from .._util.blame import blamed_name
 from . import snapshot_io
 from .pause_notice import PauseNotice
 from .replies import Replies, text_of
 from .scheduler import Scheduler
 
+#: Sets a notice in the node's status. It takes the notice's key, its text, and whether it makes `health` fail.
+SetNotice = Callable[[str, str, bool], None]
+
 
 class Snapshotter:
     """Serves the library's snapshot and restore requests for one store. The applier's task awaits its methods."""
 
-    def __init__(self, node: NativeNode, store: Store, scheduler: Scheduler, replies: Replies, log: NodeLog) -> None:
+    def __init__(
+        self,
+        node: NativeNode,
+        store: Store,
+        scheduler: Scheduler,
+        replies: Replies,
+        log: NodeLog,
+        set_notice: SetNotice,
+    ) -> None:
         self._node = node
         self._store = store
         self._scheduler = scheduler
         self._replies = replies
         self._log = log
+        self._set_notice = set_notice
         self._notice = PauseNotice(node)
         #: The tasks that write a captured state.
         self._writing: set[asyncio.Task[None]] = set()
@@ -70,11 +84,26 @@ class Snapshotter:
             error = None  # the traceback of the exception holds this frame
 
     def _done(self, request: SnapshotRequest, error: BaseException | None) -> None:
-        if error is not None and not isinstance(error, (asyncio.CancelledError, RaftError)):
+        if error is None:
+            self._set_notice("snapshot", "", False)
+        elif not isinstance(error, (asyncio.CancelledError, RaftError)):
             reason = text_of(error).encode("utf-8", "replace").decode()
             text = "the snapshot at index %d failed: %s"
             self._log.error(text, request.at, reason, exc_info=error, extra={"index": request.at})
+            self._set_notice("snapshot", self._failure_notice(error), False)
         self._replies.snapshot_done(request.request, error)
+
+    def _failure_notice(self, error: BaseException) -> str:
+        """The engine's task `snapshot` counts only the snapshots that it stores, and so misses failed backups.
+
+        The monitoring port shows this text, so it omits the error's message, which may quote stored values.
+        """
+        field = blamed_name(error)
+        cause = f"the store raised {type(error).__name__}" if field is None else f"{field} holds an invalid value"
+        return (
+            f"warning: the last snapshot or backup of node {self._log.node_id} failed, because {cause}. See that "
+            "node's log, fix the cause, and check with `raftify_cli snapshot create`"
+        )
 
     async def restore(self, request: RestoreRequest) -> bool:
         """Replaces the store's state. Returns False if the node has stopped meanwhile. The store's own errors propagate."""

@@ -44,6 +44,7 @@ from .._replicated.api.nodes import (
 )
 from .._replicated.formats import CARRY_OVER_FORMAT
 from .._util.threads import in_thread
+from .development_advice import with_development_advice
 from .running import RunningNode
 
 POLL_INTERVAL_S: Final = 0.25
@@ -75,7 +76,8 @@ async def open_code_watch(node_id: int, machine: Machine, directory: Path, confi
         watch.set_report("inspection", uninspectable_text(failures), is_error=False)
     if refuses:
         stored = await in_thread(lambda: stored_version(machine, str(directory)))
-        check_directory(record, stored.number, stored.hash, stored.snapshot_index)
+        with with_development_advice(directory):
+            check_directory(record, stored.number, stored.hash, stored.snapshot_index)
     return watch
 
 

@@ -43,6 +43,10 @@ class ClassHost(MachineHost):
             raise LocalFault(f"cannot read the activation at index {index}: {error}") from error
         return versions.hashes.get(index, "")
 
+    def report_query_error(self, error: Exception) -> None:
+        if self._node.applier is not None:
+            self._node.applier.tracebacks.report("a query", error)
+
     def refresh_quota(self) -> None:
         quota = self._node.status().quota
         self._size.set_limit(None if quota is None else quota.limit, quota is not None and quota.enforced)

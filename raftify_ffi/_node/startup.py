@@ -23,6 +23,7 @@ from .._model.config import Config
 from .._model.paths import expand_path, resolved
 from .._util.cancel_scope import shielded, within_seconds
 from .._util.monkey_patching import uses_gevent
+from .development_advice import with_development_advice
 from .directory_conflict import DirectoryConflict, WorkerDismissed
 from .running import RunningNode
 from .shutdown import Shutdown
@@ -150,7 +151,8 @@ class Startup:
         checks = self._host.checks
         if checks is not None and checks.replay.needs_dry_run:
             self._conflict.check_free(directory)  # a node that stops gracefully leaves nothing to replay
-            await checks.replay.dry_run(lambda: self._node.stop.has_begun)
+            with with_development_advice(directory):
+                await checks.replay.dry_run(lambda: self._node.stop.has_begun)
 
     async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> NativeNode:
         node = self._node

@@ -39,6 +39,7 @@ from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest,
 from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
 from .class_host import ClassHost
+from .development_advice import add_development_advice
 from .leader_contact import LeaderContact
 from .readiness import watch_readiness
 from .rebuild import Rebuild
@@ -165,6 +166,7 @@ class StoreHost:
             durations=node.measures.apply,
             spans=self._spans,
             tasks=node.tasks,
+            set_notice=self._reports.set_notice,
         )
         applier.has_started = False
         node.applier = applier
@@ -273,12 +275,8 @@ class StoreHost:
         has_no_state = self.machine is not None and not self.machine.has_begun
         if not (has_no_state and isinstance(fault, WrongDirectory)):
             error.__cause__ = fault
-        elif self._config.changed_code != "refuse":
-            # The message already includes that of the fault.
-            error.args = (
-                f"{error}. During development, you can delete {self._node.directory} and the directories of all other "
-                "nodes, to start without data",
-            )
+        else:
+            add_development_advice(error, self._node.directory)  # its message already includes that of the fault
         return error
 
     async def stop_queries(self, timeout: float) -> None:

@@ -1,4 +1,4 @@
-"""What a durable store reports to its node's engine, and what it asks of it."""
+"""What a store reports to its node's engine, and what it asks of it."""
 
 from __future__ import annotations
 

@@ -9,8 +9,9 @@ A leader's first report includes the time since its predecessor's last one (`_no
 from __future__ import annotations
 
 import copy
+import inspect
 import math
-from collections.abc import Callable, Iterable, Iterator, Sized
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from datetime import timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol
@@ -300,6 +301,38 @@ def timed_parts(interface: Interface) -> list[tuple[str, ...]]:
                 raise TypeError(_in_dict(one, part))
         found.append(tuple(names))
     return found
+
+
+def handler_warnings(versions: Mapping[int, Interface], active: int) -> list[str]:
+    """Returns a warning for each `on_alarm` whose body never runs, in the active version and the later ones."""
+    classes: list[type[Any]] = []
+    for number, interface in versions.items():
+        if number >= active:
+            classes += [interface.cls, *(part.cls for part in interface.parts.values())]
+
+    warnings = [_handler_warning(cls.on_alarm) for cls in classes if issubclass(cls, Timed)]
+    return list(dict.fromkeys(filter(None, warnings)))
+
+
+def _handler_warning(handler: Callable[..., object]) -> str | None:
+    # A decorator can run a generator to its end, but it cannot await a coroutine.
+    if _is_async(body := inspect.unwrap(handler, stop=_is_async)):
+        mistake, remedy = "async", "Remove `async`, and do any I/O outside the class, such as in a watch"
+    elif inspect.isgeneratorfunction(body := handler):
+        mistake, remedy = "a generator", "Remove `yield`"
+    else:
+        return None
+
+    code = getattr(body, "__code__", None)
+    place = "" if code is None else f"{code.co_filename}:{code.co_firstlineno}: "
+    return (
+        f"{place}{getattr(body, '__qualname__', 'on_alarm')} is {mistake}, so it never runs, and each alarm is lost. "
+        f"{remedy}. If the cluster has data to keep, deploy that edit as a new version of the class"
+    )
+
+
+def _is_async(function: object) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
 
 
 def _in_dict(keyed: Part, part: Part) -> str:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._errors import InvalidArgument, Refused
+from ..._util.blame import blame
 from ..codec.added_values import AddedValue, find_value
 from ..codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
 from ..codec.annotations import Kind, OlderKinds, analyze_type
@@ -252,10 +253,10 @@ class Signature:
         try:
             return self._answer(value, state)
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
-            raise TypeError(
-                f"{self.where} was applied, but its return value ({type(value).__name__}) does not match its return "
-                f"annotation: {error}"
-            ) from None
+            # A command's text is its outcome, so it must not change.
+            subject = f"{self.where} is a query whose" if RUNNING.asks else f"{self.where} was applied, but its"
+            text = f"{subject} return value ({type(value).__name__}) does not match its return annotation: {error}"
+            raise blame(self.where, TypeError(text)) from None
 
     def test(self, condition: Callable[..., object], state: object, data: bytes | msgspec.Raw) -> bool:
         """Calls `condition` in place of the method, with the same arguments."""

@@ -23,6 +23,9 @@ class MachineHost:
         """
         return None
 
+    def report_query_error(self, error: Exception) -> None:
+        """Called with the exception from a query of the node's own application. Any thread may call it."""
+
     def refresh_quota(self) -> None:
         """Passes the cluster's current quota to `StateSize.set_limit`."""
 

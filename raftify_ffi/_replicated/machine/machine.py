@@ -27,6 +27,7 @@ from ..._model.store import Applied, placed
 from ..._model.store_interface import Apply, Batch, Digests, Quota, Store
 from ..._model.store_kind import CLASS_PREFIX
 from ..._model.store_requests import ENTRY_POSITION
+from ..._util.blame import blame
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from ..definition.alarm_handlers import interfaces_for_state
 from ..definition.interface import Interface, in_format
@@ -40,7 +41,7 @@ from ..index_gaps import MIN_GAP, IndexGap, merged
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
 from ..snapshot.rows import Reading, head_of, snapshot_of
-from ..timed import timed_parts
+from ..timed import handler_warnings, timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
 from .activation import Activation
@@ -291,9 +292,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 self.watched.ran(signature)
             if len(attributes) != self._attributes and (strays := self._remove_undeclared()):
                 name, kind = strays[0], type(state).__name__
-                raise AttributeError(
-                    f"{signature.where} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
-                )
+                text = f"{signature.where} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
+                raise blame(signature.where, AttributeError(text))
             return answer
 
         return apply
@@ -483,6 +483,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
             self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
         for problem in self.bootstrap.problems:
             self.warn_once(problem, f"{problem}. A new cluster would be rejected for this")
+        for warning in handler_warnings(self.declared, self.interface.version):
+            self.warn_once(warning, warning)
         self.bootstrap.finish()
 
 

@@ -69,6 +69,7 @@ def answer_local_query(
     except Refused as error:
         raise apply_error(error.to_text(), committed=False) from None
     except Exception as error:
+        machine.node_host.report_query_error(error)
         raise ApplyError(text_of(error), committed=False) from error
 
 

@@ -6,6 +6,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from ..._util.blame import blame
 from ..codec.compare import attribute_difference, difference, loss
 from ..codec.stored import construct
 from ..codec.values import Codec, has_large_ints, types_in
@@ -99,15 +100,15 @@ class ReadBack:
         return restored
 
     def _invalid(self, field: Field, error: Exception) -> TypeError:
-        return TypeError(
-            f"{self.interface.cls.__name__}.{field.name} holds a value that is not a valid {field.kind.text}: {error}; "
-            "run a command that corrects the value"
-        )
+        name = f"{self.interface.cls.__name__}.{field.name}"
+        text = f"{name} holds a value that is not a valid {field.kind.text}: {error}"
+        return blame(name, TypeError(f"{text}; run a command that corrects the value"))
 
     def _report(self, field: Field, changed: str, fails: bool) -> None:
-        text = f"{self.interface.cls.__name__}.{field.name} holds {changed}; it is declared as {field.kind.text}"
+        name = f"{self.interface.cls.__name__}.{field.name}"
+        text = f"{name} holds {changed}; it is declared as {field.kind.text}"
         if fails:
-            raise TypeError(text)
+            raise blame(name, TypeError(text))
         if changed:
             self._changes.setdefault(field.name, text)
 

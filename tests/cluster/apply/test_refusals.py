@@ -1,5 +1,5 @@
 """A command on which `apply` raises is refused. That is an answer, as quick as others, and the log
-does not report it as a fault."""
+does not report each one."""
 
 from __future__ import annotations
 

@@ -1,0 +1,111 @@
+"""A mistake in a class gets a message that leads to the fix."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftify_ffi import InvalidConfig, Raft, Replicated, SnapshotFailed, Timed, command
+from support.harness import one_node
+from support.polling import until
+from support.replicated.replica import Replica
+
+
+def traced(function: Any) -> Any:
+    @functools.wraps(function)
+    def wrapper(*arguments: Any) -> Any:
+        return function(*arguments)
+
+    return wrapper
+
+
+async def coroutine(self: Any, name: str) -> None: ...
+
+
+async def async_generator(self: Any, name: str) -> Any:
+    yield
+
+
+def generator(self: Any, name: str) -> Any:
+    yield
+
+
+def regular(self: Any, name: str) -> None: ...
+
+
+@pytest.mark.parametrize("is_part", [False, True])
+@pytest.mark.parametrize(
+    ("handler", "mistake"),
+    [
+        (coroutine, "async"),
+        (traced(coroutine), "async"),
+        (async_generator, "async"),
+        (generator, "a generator"),
+        (regular, None),
+        (traced(regular), None),
+    ],
+)
+async def test_an_alarm_handler_that_never_runs_gets_one_warning(
+    caplog: pytest.LogCaptureFixture, handler: Any, mistake: str | None, is_part: bool
+) -> None:
+    class Offer(Timed):
+        on_alarm = handler
+
+    class Shop(Replicated):
+        offer: Offer
+
+        def __init__(self) -> None:
+            self.offer = Offer()
+
+    replica = Replica(Shop if is_part else Offer)
+    replica.machine.restore(await replica.snapshot())
+
+    if mistake is None:
+        assert not caplog.messages
+    else:
+        (message,) = caplog.messages
+        assert message.startswith(f"{__file__}:") and f"is {mistake}, so it never runs" in message
+
+
+def test_a_counter_is_told_to_become_a_field() -> None:
+    class Undeclared(Replicated):
+        def __init__(self) -> None:
+            self.ids = itertools.count()
+
+    with pytest.raises(InvalidConfig, match="must be a declared field to be replicated, such as `next_id: int`"):
+        Raft.build(1, "127.0.0.1:0", Undeclared())
+
+    with pytest.raises(TypeError, match="such as `next_id: int` for a counter"):
+
+        class Declared(Replicated):
+            ids: itertools.count
+
+
+class Hotel(Replicated):
+    cents: dict[str, int]
+
+    def __init__(self) -> None:
+        self.cents = {}
+
+    @command
+    def book(self, guest: str, is_rounded: bool) -> None:
+        self.cents[guest] = 7204 if is_rounded else 7204.5
+
+
+async def test_the_status_names_an_invalid_field_until_a_snapshot_succeeds(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Hotel()) as raft:
+        await raft.call(Hotel.book, "ann", False)
+        with pytest.raises(SnapshotFailed):
+            await raft.snapshot()
+        notice = await until(lambda: raft.status.store_notice)
+        assert "Hotel.cents holds an invalid value" in notice
+        assert "7204" not in notice and "ann" not in notice, "the monitoring port shows it"
+        assert raft.status.store_alarm is None
+
+        await raft.call(Hotel.book, "ann", True)
+        await raft.snapshot()
+        await until(lambda: raft.status.store_notice is None)
