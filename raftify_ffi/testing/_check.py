@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
@@ -12,6 +13,8 @@ from .. import Replicated
 from .._apply.byte_store import inspect_store
 from .._errors import InvalidArgument
 from .._replicated.api.nodes import Machine
+from .._replicated.timed import handler_warnings
+from ._crashes import crash_warnings
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference
@@ -66,19 +69,27 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
         if machine.bootstrap.problems:
             raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.bootstrap.problems), [])
         first = machine.bootstrap.entry
+        for text in handler_warnings(machine.declared, machine.interface.version):
+            warnings.warn(text, stacklevel=2)
     else:
         inspect_store(one)
     with ExitStack() as stack:
         processes = [stack.enter_context(Process(setup, environment)) for environment in ENVIRONMENTS]
 
-        def look(steps: list[Step], detail: int = -1) -> _Found | None:
+        def run(steps: list[Step], detail: int = -1) -> list[Answer]:
             request = Request(steps, first, detail)
             for process in processes:
                 process.ask(request)
-            return _first_fault([process.answer(Answer) for process in processes])
+            return [process.answer(Answer) for process in processes]
 
-        found = look(steps)
+        def look(steps: list[Step], detail: int = -1) -> _Found | None:
+            return _first_fault(run(steps, detail))
+
+        answers = run(steps)
+        found = _first_fault(answers)
         if found is None:
+            for text in crash_warnings(steps, answers[0].plain):
+                warnings.warn(text, stacklevel=2)
             return
         steps, found = _shortest(look, steps, found)
         # This run traces the values at each line of the command. Retry, because random numbers may match by chance.

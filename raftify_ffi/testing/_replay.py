@@ -10,6 +10,7 @@ from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
 from .._errors import Refused
 from .._model.store import Applied
+from .._util.escape import escape
 from ._alone import Alone
 from ._clock import LOG_CLOCK_START
 from ._script import Answer, Fault, Record, Request
@@ -80,7 +81,11 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault]) -> l
                 faults.append(Fault("query", number, change))
             elif error is not None:
                 faults.append(Fault("half", number, f"{text_of(error)}\n{change}"))
-        records.append(_record(request, number, outcome, after, trace))
+        record = _record(request, number, outcome, after, trace)
+        record.is_refused = isinstance(error, Refused)
+        if error is not None and not record.is_refused:
+            record.crash = escape(text_of(error))
+        records.append(record)
         before = after
     return records
 

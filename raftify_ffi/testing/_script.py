@@ -61,6 +61,8 @@ class Step(msgspec.Struct, frozen=True):
     query: str = ""
     #: The path to the queried part. Empty for the whole state.
     path: bytes = b""
+    #: The name of a command with that of its class; empty for a query.
+    command: str = ""
 
 
 class Request(msgspec.Struct, frozen=True, tag=True):
@@ -90,6 +92,9 @@ class Record(msgspec.Struct):
     #: The whole state. Like `moments`, it is only set in the detailed record.
     places: dict[str, str] = {}
     moments: list[Moment] = []
+    is_refused: bool = False
+    #: The exception that the step raised, unless it was a `Refused`.
+    crash: str = ""
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -155,7 +160,7 @@ def _of_bytes(command: Any) -> Step:
     data = contiguous_bytes(command)
     if data is None:
         raise InvalidArgument(f"check(): {command!r} is not a valid command; this store takes bytes")
-    return Step(data, f"store.apply({data!r})")
+    return Step(data, f"store.apply({data!r})", command="apply")
 
 
 def _of_object(store: Replicated) -> Callable[[Any], Step]:
@@ -179,7 +184,8 @@ def _of_object(store: Replicated) -> Callable[[Any], Step]:
         text = f"{kind.__name__.lower()}.{method.__name__}{called}"
         if isinstance(method, Query):
             return Step(data, text, method.__name__)
-        return Step(_prefix(method) + interface_of(kind).beginning(method.name) + data, text)
+        entry = _prefix(method) + interface_of(kind).beginning(method.name) + data
+        return Step(entry, text, command=f"{kind.__name__}.{method.__name__}")
 
     return step
 
@@ -194,7 +200,7 @@ def _of_part(interface: Interface, command: Call[Any], path: Path, called: str) 
     if isinstance(command.method, Query):
         return Step(data, text, name, path.data)
     beginning = _prefix(command.method) + beginning_of(target.part.kind, interface.version, name)
-    return Step(beginning + data + path.data, text)
+    return Step(beginning + data + path.data, text, command=f"{target.part.cls.__name__}.{command.method.__name__}")
 
 
 def _prefix(method: Method[Any, Any, Any]) -> bytes:

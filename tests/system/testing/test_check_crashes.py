@@ -1,0 +1,49 @@
+"""`check` warns about the commands that it has not checked, because they crashed."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftify_ffi import Refused, Timed, command, query
+from raftify_ffi.testing import call, check
+
+
+class Hotel(Timed):
+    payments: dict[int, int]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.payments = {}
+
+    @command
+    def book(self, booking: int) -> None:
+        self.payments[booking] = 0
+
+    @command
+    def pay(self, booking: int) -> None:
+        self.payments[booking] += 1
+
+    @command
+    def cancel(self, booking: int) -> None:
+        del self.payments[booking]
+
+    @command
+    def refund(self) -> None:
+        raise Refused("no refunds")
+
+    @query
+    def lowest(self) -> int:
+        return min(self.payments)
+
+    async def on_alarm(self, name: str) -> None: ...
+
+
+def test_only_a_command_that_crashes_and_never_succeeds_gets_a_warning() -> None:
+    calls = [(Hotel.cancel, 1), (Hotel.book, 1), (Hotel.pay, 2), (Hotel.pay, 3), (Hotel.cancel, 1), call(Hotel.refund)]
+    with pytest.warns(UserWarning, match="Hotel") as caught:
+        check(Hotel, calls)
+
+    handler, crash = (str(warning.message) for warning in caught)
+    assert "Hotel.on_alarm is async" in handler
+    assert crash.startswith("no call of Hotel.pay succeeded") and "hotel.pay(2) raised KeyError: 2" in crash
+    assert {warning.filename for warning in caught} == {__file__}
