@@ -83,7 +83,7 @@ def _place_of(error: Exception) -> _Place:
         return _Place(kind, method, True)
 
     innermost = own_line = ("", 0)
-    store_package = None
+    store_package = ""
     for frame, line in traceback.walk_tb(error.__traceback__):
         file = frame.f_code.co_filename
         innermost = file, line
@@ -91,15 +91,15 @@ def _place_of(error: Exception) -> _Place:
             continue
 
         package = str(frame.f_globals.get("__name__")).partition(".")[0]
-        if store_package is None and _is_application(package, file, package):
+        if not store_package and _is_application(package, file, package):
             store_package = package  # it is the application's even if it is installed
         if _is_application(package, file, store_package):
             own_line = innermost
 
-    file, line = innermost if store_package is None else own_line
-    return _Place(kind, f"{file}:{line}", store_package is not None)
+    file, line = own_line if store_package else innermost
+    return _Place(kind, f"{file}:{line}", bool(store_package))
 
 
 @functools.lru_cache(maxsize=256)
-def _is_application(package: str, file: str, store_package: str | None) -> bool:
+def _is_application(package: str, file: str, store_package: str) -> bool:
     return is_application(package, file, (store_package,))

@@ -12,8 +12,7 @@ from typing import Any, Final, NamedTuple
 from .. import Replicated
 from .._apply.byte_store import inspect_store
 from .._errors import InvalidArgument
-from .._replicated.api.nodes import Machine
-from .._replicated.timed import handler_warnings
+from .._replicated.api.nodes import Machine, handler_warnings
 from ._crashes import crash_warnings
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of

@@ -22,6 +22,7 @@ from ..releases.source_reader import source_digests_of
 from ..releases.source_syntax import digest_module
 from ..releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
 from ..size.estimate import TIME_SHARE
+from ..timed import handler_warnings
 from ..versions.preflight import needs_carry_over
 from ..versions.schema import Change
 
@@ -65,6 +66,7 @@ __all__ = [
     "digest_module",
     "fingerprint_of",
     "first_difference",
+    "handler_warnings",
     "inactive_fields",
     "listed_commands",
     "machine_of",
