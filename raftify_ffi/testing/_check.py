@@ -12,8 +12,7 @@ from typing import Any, Final, NamedTuple
 from .. import Replicated
 from .._apply.byte_store import inspect_store
 from .._errors import InvalidArgument
-from .._replicated.api.nodes import Machine, handler_warnings
-from ._crashes import crash_warnings
+from .._replicated.api.nodes import Machine
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference
@@ -35,6 +34,10 @@ class CheckFailed(AssertionError):
         self.script = list(script)
 
 
+class CheckWarning(UserWarning):
+    """`check` found a mistake that a node would warn about, such as a call of the clock in a command."""
+
+
 class _Found(NamedTuple):
     kind: str
     #: The number of the step; 0 stands for the state before the first one.
@@ -48,7 +51,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     """Checks that a state machine is deterministic.
 
     The commands run in several processes with different hash seeds, time zones and clocks, with a snapshot and a
-    restore after each command.
+    restore after each command. Each mistake that a node would warn about is issued as a `CheckWarning`.
 
     Args:
         store: The state machine's class, or a function that creates one. It must be defined at module level.
@@ -63,32 +66,31 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     one = store()
     steps = steps_of(one, commands)
     first = b""
+    mistakes: list[str] = []
     if isinstance(one, Replicated):
         machine = Machine(one)
         if machine.bootstrap.problems:
             raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.bootstrap.problems), [])
         first = machine.bootstrap.entry
-        for text in handler_warnings(machine.declared, machine.interface.version):
-            warnings.warn(text, stacklevel=2)
+        machine.check_calls()
+        mistakes += machine.findings.texts()
     else:
         inspect_store(one)
     with ExitStack() as stack:
         processes = [stack.enter_context(Process(setup, environment)) for environment in ENVIRONMENTS]
 
-        def run(steps: list[Step], detail: int = -1) -> list[Answer]:
+        def look(steps: list[Step], detail: int = -1) -> _Found | None:
             request = Request(steps, first, detail)
             for process in processes:
                 process.ask(request)
-            return [process.answer(Answer) for process in processes]
+            answers = [process.answer(Answer) for process in processes]
+            mistakes.extend(answers[0].warnings)
+            return _first_fault(answers)
 
-        def look(steps: list[Step], detail: int = -1) -> _Found | None:
-            return _first_fault(run(steps, detail))
-
-        answers = run(steps)
-        found = _first_fault(answers)
+        found = look(steps)
+        for text in mistakes:
+            warnings.warn(text, CheckWarning, stacklevel=2)
         if found is None:
-            for text in crash_warnings(steps, answers[0].plain):
-                warnings.warn(text, stacklevel=2)
             return
         steps, found = _shortest(look, steps, found)
         # This run traces the values at each line of the command. Retry, because random numbers may match by chance.

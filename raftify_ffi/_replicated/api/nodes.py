@@ -6,6 +6,8 @@ from ..machine.host import MachineHost
 from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine, machine_of
 from ..machine.queries import answer_local_query
+from ..mistakes.findings import Finding
+from ..mistakes.replay import differing_replay
 from ..releases.cluster_check import ClusterView, Outcome
 from ..releases.comparison import Comparison, unused_upgrade
 from ..releases.dry_run import first_difference
@@ -22,7 +24,6 @@ from ..releases.source_reader import source_digests_of
 from ..releases.source_syntax import digest_module
 from ..releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
 from ..size.estimate import TIME_SHARE
-from ..timed import handler_warnings
 from ..versions.preflight import needs_carry_over
 from ..versions.schema import Change
 
@@ -36,6 +37,7 @@ __all__ = [
     "ClusterView",
     "CodeChecks",
     "Comparison",
+    "Finding",
     "HashComparison",
     "HashedSlice",
     "Likeness",
@@ -63,10 +65,10 @@ __all__ = [
     "check_row_defaults",
     "conflict_with_member",
     "difference_text",
+    "differing_replay",
     "digest_module",
     "fingerprint_of",
     "first_difference",
-    "handler_warnings",
     "inactive_fields",
     "listed_commands",
     "machine_of",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftify_ffi import Refused, Timed, command, query
-from raftify_ffi.testing import call, check
+from raftify_ffi.testing import CheckWarning, call, check
 
 
 class Hotel(Timed):
@@ -40,7 +40,7 @@ class Hotel(Timed):
 
 def test_only_a_command_that_crashes_and_never_succeeds_gets_a_warning() -> None:
     calls = [(Hotel.cancel, 1), (Hotel.book, 1), (Hotel.pay, 2), (Hotel.pay, 3), (Hotel.cancel, 1), call(Hotel.refund)]
-    with pytest.warns(UserWarning, match="Hotel") as caught:
+    with pytest.warns(CheckWarning) as caught:
         check(Hotel, calls)
 
     handler, crash = (str(warning.message) for warning in caught)

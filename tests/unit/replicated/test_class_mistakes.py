@@ -34,6 +34,9 @@ def generator(self: Any, name: str) -> Any:
     yield
 
 
+async def silenced(self: Any, name: str) -> None: ...  # raftify: ignore[handler]
+
+
 def regular(self: Any, name: str) -> None: ...
 
 
@@ -45,13 +48,12 @@ def regular(self: Any, name: str) -> None: ...
         (traced(coroutine), "async"),
         (async_generator, "async"),
         (generator, "a generator"),
+        (silenced, None),
         (regular, None),
         (traced(regular), None),
     ],
 )
-async def test_an_alarm_handler_that_never_runs_gets_one_warning(
-    caplog: pytest.LogCaptureFixture, handler: Any, mistake: str | None, is_part: bool
-) -> None:
+def test_an_alarm_handler_that_never_runs_gets_one_warning(handler: Any, mistake: str | None, is_part: bool) -> None:
     class Offer(Timed):
         on_alarm = handler
 
@@ -61,13 +63,13 @@ async def test_an_alarm_handler_that_never_runs_gets_one_warning(
         def __init__(self) -> None:
             self.offer = Offer()
 
-    replica = Replica(Shop if is_part else Offer)
-    replica.machine.restore(await replica.snapshot())
+    machine = Replica(Shop if is_part else Offer).machine
+    machine.check_calls()
 
     if mistake is None:
-        assert not caplog.messages
+        assert not machine.findings.texts()
     else:
-        (message,) = caplog.messages
+        (message,) = machine.findings.texts()
         assert message.startswith(f"{__file__}:") and f"is {mistake}, so it never runs" in message
 
 
