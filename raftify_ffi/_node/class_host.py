@@ -56,6 +56,10 @@ class ClassHost(MachineHost):
         self._node.log.warning("%s", finding.text)
         self._reports.set_notice("mistakes", self._findings.notice(), is_alarm=False)
 
+    def report_query_error(self, error: Exception) -> None:
+        if self._node.applier is not None:
+            self._node.applier.tracebacks.report("a query", error)
+
     def refresh_quota(self) -> None:
         quota = self._node.status().quota
         self._size.set_limit(None if quota is None else quota.limit, quota is not None and quota.enforced)

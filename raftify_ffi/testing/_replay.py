@@ -10,8 +10,10 @@ from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
 from .._errors import Refused
 from .._model.store import Applied
+from .._util.escape import escape
 from ._alone import Alone
 from ._clock import LOG_CLOCK_START
+from ._crashes import crash_warnings
 from ._script import Answer, Fault, Record, Request
 from ._states import State, difference, without_addresses
 from ._trace import Trace
@@ -32,7 +34,7 @@ async def replay(factory: Callable[[], Any], request: Request) -> Answer:
     plain = await _run_through(first, request, faults)
     again = await _run_through(await begun(), request, [])
     restored = await _run_restored(await begun(), lambda: Alone(factory()), request, faults)
-    return Answer(plain, again, restored, faults, first.warnings())
+    return Answer(plain, again, restored, faults, [*first.warnings(), *crash_warnings(request.steps, plain)])
 
 
 def _record(request: Request, number: int, outcome: str, state: State, trace: Trace | None = None) -> Record:
@@ -83,7 +85,11 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault]) -> l
                 faults.append(Fault("query", number, change))
             elif error is not None:
                 faults.append(Fault("half", number, f"{text_of(error)}\n{change}"))
-        records.append(_record(request, number, outcome, after, trace))
+        record = _record(request, number, outcome, after, trace)
+        record.is_refused = isinstance(error, Refused)
+        if error is not None and not record.is_refused:
+            record.crash = escape(text_of(error))
+        records.append(record)
         before = after
     return records
 

@@ -27,6 +27,7 @@ from ..._model.store import Applied, placed
 from ..._model.store_interface import Apply, Batch, Digests, Quota, Store
 from ..._model.store_kind import CLASS_PREFIX
 from ..._model.store_requests import ENTRY_POSITION
+from ..._util.blame import blame
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from ..definition.alarm_handlers import interfaces_for_state
 from ..definition.interface import Interface, in_format
@@ -41,6 +42,7 @@ from ..mistakes.calls import find_calls
 from ..mistakes.changed_rows import RowCheck
 from ..mistakes.findings import Findings
 from ..mistakes.shared_objects import find_shared_objects
+from ..mistakes.suspended_handlers import find_suspended_handlers
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
 from ..snapshot.rows import Pacer, Reading, head_of, snapshot_of
@@ -151,8 +153,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.node_host = MachineHost()
 
     def check_calls(self) -> None:
-        """Adds to `findings` the calls in the class's source that are not deterministic."""
-        self.findings.add(find_calls(self.declared[max(self.declared)]))
+        """Adds to `findings` the calls in the class's source that are not deterministic, and handlers that never run."""
+        newest = self.declared[max(self.declared)]
+        self.findings.add(find_calls(newest))
+        self.findings.add(find_suspended_handlers(newest))
 
     async def check_shared_objects(self) -> None:
         """Adds to `findings` the objects that are stored twice. No command may run meanwhile."""
@@ -318,9 +322,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 self.watched.ran(signature)
             if len(attributes) != self._attributes and (strays := self._remove_undeclared()):
                 name, kind = strays[0], type(state).__name__
-                raise AttributeError(
-                    f"{signature.where} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
-                )
+                text = f"{signature.where} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
+                raise blame(signature.where, AttributeError(text))
             return answer
 
         return apply

@@ -19,6 +19,7 @@ class Check(enum.Enum):
     """The value is the name in `# raftify: ignore[…]`."""
 
     CALL = "call"
+    HANDLER = "handler"
     REPLAY = "replay"
     SHARED = "shared"
     ROW = "row"
