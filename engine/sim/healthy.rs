@@ -23,11 +23,11 @@ const MODERATE: u64 = 4 * MILLI;
 /// Whose application blocks for 0.3 s at a time. Node 1 leads.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Busy {
-    Nobody,
+    NoNode,
     Followers,
     Leader,
     LeaderWithJob,
-    Everybody,
+    AllNodes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -43,7 +43,7 @@ enum Event {
     SlowSyncs(&'static [u64], u64),
 }
 
-const BUSY: [Busy; 5] = [Busy::Nobody, Busy::Followers, Busy::Leader, Busy::LeaderWithJob, Busy::Everybody];
+const BUSY: [Busy; 5] = [Busy::NoNode, Busy::Followers, Busy::Leader, Busy::LeaderWithJob, Busy::AllNodes];
 const EVENTS: [Event; 7] = [
     Event::Nothing,
     Event::FollowersReplay,
@@ -183,10 +183,10 @@ fn problems(cell: Cell) -> Vec<String> {
     run.write_for(SECOND);
 
     let busy_nodes: &[u64] = match busy {
-        Busy::Nobody => &[],
+        Busy::NoNode => &[],
         Busy::Followers => &[2, 3],
         Busy::Leader | Busy::LeaderWithJob => &[1],
-        Busy::Everybody => &[1, 2, 3],
+        Busy::AllNodes => &[1, 2, 3],
     };
     if busy == Busy::LeaderWithJob {
         run.world.change_setting(1, "leader_job", "true");
@@ -242,7 +242,7 @@ fn s39_healthy_clusters_with_slow_links_take_trivial_commands() {
 #[test]
 fn s39_healthy_clusters_take_a_moderate_load() {
     for round_trip in [0, 80 * MILLI] {
-        check(cells(round_trip, &[Busy::Nobody, Busy::Followers], MODERATE));
+        check(cells(round_trip, &[Busy::NoNode, Busy::Followers], MODERATE));
     }
 }
 
@@ -250,7 +250,7 @@ fn s39_healthy_clusters_take_a_moderate_load() {
 fn s39_a_cost_per_batch_that_begins_under_load_is_no_overload() {
     let syncs = [(130 * MILLI, TRIVIAL), (400 * MILLI, TRIVIAL), (130 * MILLI, MILLI), (250 * MILLI, MILLI)];
     for (round_trip, nodes) in [(0, &[1, 2, 3][..]), (80 * MILLI, &[1, 2, 3]), (0, &[2, 3])] {
-        let cell = |(sync, cost)| Cell { round_trip, busy: Busy::Nobody, event: Event::SlowSyncs(nodes, sync), cost };
+        let cell = |(sync, cost)| Cell { round_trip, busy: Busy::NoNode, event: Event::SlowSyncs(nodes, sync), cost };
         check(syncs.map(cell));
     }
 }
@@ -262,7 +262,7 @@ fn burst_time(world: &mut World, node: u64, count: usize, timeout: u64) -> u64 {
 
 /// Returns how long the slowest of `count` concurrent calls takes, in simulated time.
 fn time_of_calls(world: &mut World, node: u64, count: usize, timeout: u64) -> u64 {
-    // A node's clock stands still between its turns.
+    // A node's clock advances only when it is polled.
     world.poll(world.place(node).unwrap());
     let began = world.now;
     let tokens: Vec<_> = (0..count).map(|_| propose(world, node, TRIVIAL, timeout)).collect();

@@ -236,6 +236,24 @@ fn s39_a_caller_that_turns_costly_after_cheap_bursts_delays_nobody_for_long() {
     }
 }
 
+#[test]
+fn s39_a_burst_that_turns_costly_is_admitted_only_up_to_the_ramp() {
+    let (mut world, [leader, ..]) = cluster(profile());
+    let costs = [vec![10; 100], vec![COST; 900]].concat();
+    for cost in costs {
+        propose(&mut world, leader, cost, None);
+    }
+    let backlogs: Vec<_> = (0..36)
+        .map(|_| {
+            world.run_for(SECOND);
+            let positions = world.hosts[&leader].life.as_ref().unwrap().core.positions();
+            positions.last - positions.applied
+        })
+        .collect();
+    assert!(backlogs.iter().all(|count| *count <= 144 + 2 * 100), "{backlogs:?}");
+    assert!(backlogs[15..].iter().all(|count| count * COST < SECOND), "{backlogs:?}");
+}
+
 fn stop(world: &mut World, node: u64) -> Token {
     world.ask_by(node, Op::Stop, None, |core, token| core.prepare_stop(token, Some(20 * SECOND))).unwrap()
 }

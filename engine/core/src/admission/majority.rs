@@ -18,6 +18,9 @@ use crate::types::member_report::MemberReport;
 /// The leader is slow once its commands have taken this many times as long as the majority's for [`SLOW_AFTER_US`].
 const SLOW_FACTOR: f64 = 3.0;
 const SLOW_AFTER_US: Micros = 2_000_000;
+/// The interruptions by a voter's application count as run time up to this factor. So they slow the cluster down under
+/// overload, but never to less than half of what that voter could run.
+const MAX_STRETCH: f64 = 2.0 * (1.0 - CATCH_UP_SHARE);
 
 /// How far a state machine has got, and how long its recent commands took on average.
 #[derive(Clone, Copy, Default)]
@@ -30,9 +33,10 @@ pub(super) struct Pace {
 
 impl Pace {
     fn of(report: &MemberReport) -> Pace {
+        let duration = report.command_ns as Work / 1e3;
         // Release 0.7.0 reports only the duration.
-        let run_ns = if report.run_ns > 0 { report.run_ns } else { report.command_ns };
-        Pace { index: report.applied_index, duration: report.command_ns as Work / 1e3, run_time: run_ns as Work / 1e3 }
+        let run_time = if report.run_ns > 0 { report.run_ns as Work / 1e3 } else { duration };
+        Pace { index: report.applied_index, duration, run_time: duration.min(MAX_STRETCH * run_time) }
     }
 
     /// Returns the pace that at least half of these keep.
@@ -152,5 +156,20 @@ impl Majority {
     pub fn room_as_pacer(&self, now: Micros, period: Micros, last_index: u64, max_work: Work) -> f64 {
         let max_count = window_after(self.applied_count.get(now, period)).min(max_work / self.pace.duration);
         max_count - last_index.saturating_sub(self.pace.index) as f64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn s39_the_interruptions_of_a_voter_lower_its_pace_to_half_of_its_capacity_at_most() {
+        for (command_ns, run_ns, per_second) in [(5, 5, 175), (7, 5, 125), (300, 5, 100), (10, 0, 87)] {
+            let report =
+                MemberReport { command_ns: command_ns * 1_000_000, run_ns: run_ns * 1_000_000, ..Default::default() };
+            let count = Schedule::default().index_at(1_000_000, Pace::of(&report).run_time);
+            assert_eq!(count as u64, per_second);
+        }
     }
 }

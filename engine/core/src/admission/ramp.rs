@@ -1,7 +1,7 @@
 //! Limits the number of unapplied commands, because new ones may cost far more than earlier ones.
 //!
 //! Commands that fill this window are a *trial*. If they cost about as much as expected, the window no longer applies
-//! to the commands that have waited for them.
+//! to the commands that have waited for them, unless round trips are short.
 
 use super::estimates::{RecentMax, RecentSum, Work};
 use crate::clock::Micros;
@@ -9,7 +9,7 @@ use crate::clock::Micros;
 /// The window after idle time.
 const MIN_WINDOW: f64 = 16.0;
 /// How much each command widens it that was just in flight and applied.
-const GROWTH: f64 = 2.0;
+const GROWTH: f64 = 3.0;
 /// What a trial may take beyond twice its estimate, for cold caches and scheduling.
 const TRIAL_TOLERANCE: Work = 20_000.0;
 

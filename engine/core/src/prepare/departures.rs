@@ -1,8 +1,8 @@
 //! Decides what becomes of waiting commands whose caller has gone (S39, admission).
 //!
 //! Their outcomes are unknown to that caller, so it is safe both to log them and to drop them. They must not keep
-//! taking turns, because they could then overwrite what somebody else writes later. So they are dropped, except that
-//! those of a client that closes are logged immediately if they are little work. Until then they are *detached*.
+//! taking turns, because they could then overwrite another caller's later write. So they are dropped. Only a closing
+//! client's commands are logged instead, immediately and if they are little work. Until then they are *detached*.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ const MAX_WORK_SHARED_US: Micros = 750_000;
 /// The longest wait of a detached command for a transaction, whatever its deadline.
 const MAX_WAIT_US: Micros = 30_000_000;
 
-/// Why nobody waits for a command any more.
+/// How the caller of a command has gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Departure {
     Cancelled,

@@ -75,7 +75,7 @@ impl MemberReport {
     }
 }
 
-/// The forwarded proposals that nobody waits for any more, by their sequence numbers (S39, admission). Each is listed
+/// The forwarded proposals whose callers have gone, by their sequence numbers (S39, admission). Each is listed
 /// until the leader has answered it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct DepartureReport {
