@@ -112,7 +112,7 @@ fn s39_a_caller_that_has_gone_overwrites_nothing_and_the_others_lose_nothing() {
     use Disturbance::{LongReset, Nothing, Reset, Snapshot, Transfer};
     use End::{Cancels, Disconnects, MemberCrashes, MemberRestartsUnnoticed};
 
-    let seeds = crate::number("RAFTIFY_SIM_SEEDS").unwrap_or(120.0) as u64;
+    let seeds = crate::number("RAFTIFY_SIM_SEEDS").unwrap_or(40.0) as u64;
     for seed in (crate::base()..).take(seeds as usize) {
         let draw = |stream, count: u64| mix(mix(seed, stream), 1) % count;
         let how = [Cancels, Disconnects, MemberCrashes, MemberRestartsUnnoticed][draw(1, 4) as usize];

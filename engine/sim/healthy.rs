@@ -6,7 +6,7 @@ use std::time::Duration;
 use raftify_core::types::budget::Budget;
 use raftify_core::types::handover::Reason;
 use raftify_core::types::request::Token;
-use raftify_core::ErrorCode;
+use raftify_core::{Error, ErrorCode};
 
 use crate::restarts::{cluster, core, NEVER};
 use crate::sim::act::Act;
@@ -94,6 +94,11 @@ impl Run {
         self.calls.push(propose(&mut self.world, self.writer, cost, DEFAULT_DEADLINE));
     }
 
+    fn errors(&self) -> Vec<&Error> {
+        let errors = self.calls.iter().filter_map(|token| self.world.result(*token).unwrap().as_ref().err());
+        errors.filter(|error| error.code != ErrorCode::ApplyFailed).collect()
+    }
+
     fn write_for(&mut self, time: u64) {
         for step in 0..time / INTERVAL {
             self.propose(self.cost);
@@ -163,8 +168,7 @@ impl Run {
     }
 }
 
-/// Returns what has gone wrong.
-fn problems(cell: Cell) -> Vec<String> {
+fn run(cell: Cell) -> Run {
     let Cell { round_trip, busy, event, cost } = cell;
     let mut world = started(round_trip);
     if event == Event::FollowersReplay {
@@ -200,10 +204,14 @@ fn problems(cell: Cell) -> Vec<String> {
     run.go_through(event);
     run.write_for(12 * SECOND);
     run.world.run_for(DEFAULT_DEADLINE);
+    run
+}
 
+/// Returns what has gone wrong.
+fn problems(cell: Cell) -> Vec<String> {
+    let run = run(cell);
     let mut problems = Vec::new();
-    let errors = run.calls.iter().filter_map(|token| run.world.result(*token).unwrap().as_ref().err());
-    let errors: Vec<_> = errors.filter(|error| error.code != ErrorCode::ApplyFailed).collect();
+    let errors = run.errors();
     if let Some(first) = errors.first() {
         problems.push(format!("{} of {} calls failed: {first}", errors.len(), run.calls.len()));
     }
@@ -211,7 +219,7 @@ fn problems(cell: Cell) -> Vec<String> {
         problems.push("it reported overload".into());
     }
     let reasons: Vec<_> = run.world.handovers.values().map(|handover| handover.reason).collect();
-    let may_move = busy == Busy::Leader && matches!(reasons[..], [Reason::Slow(_)]);
+    let may_move = cell.busy == Busy::Leader && matches!(reasons[..], [Reason::Slow(_)]);
     if run.world.led_terms.len() > usize::from(may_move) {
         problems.push(format!("the leader changed {} times: {reasons:?}", run.world.led_terms.len()));
     }
@@ -234,12 +242,14 @@ fn s39_healthy_clusters_with_fast_links_take_trivial_commands() {
 }
 
 #[test]
+#[ignore = "slow: make deep-slow runs it"]
 fn s39_healthy_clusters_with_slow_links_take_trivial_commands() {
     check(cells(80 * MILLI, &BUSY, TRIVIAL));
 }
 
 /// A busy leader has too little time left for this load.
 #[test]
+#[ignore = "slow: make deep-slow runs it"]
 fn s39_healthy_clusters_take_a_moderate_load() {
     for round_trip in [0, 80 * MILLI] {
         check(cells(round_trip, &[Busy::NoNode, Busy::Followers], MODERATE));
@@ -249,9 +259,20 @@ fn s39_healthy_clusters_take_a_moderate_load() {
 #[test]
 fn s39_a_cost_per_batch_that_begins_under_load_is_no_overload() {
     let syncs = [(130 * MILLI, TRIVIAL), (400 * MILLI, TRIVIAL), (130 * MILLI, MILLI), (250 * MILLI, MILLI)];
-    for (round_trip, nodes) in [(0, &[1, 2, 3][..]), (80 * MILLI, &[1, 2, 3]), (0, &[2, 3])] {
+    let nodes = &[1, 2, 3];
+    for round_trip in [0, 80 * MILLI] {
         let cell = |(sync, cost)| Cell { round_trip, busy: Busy::NoNode, event: Event::SlowSyncs(nodes, sync), cost };
         check(syncs.map(cell));
+    }
+}
+
+/// These followers are slow by S42, so the cluster is not healthy. They hold it back until their batches have become
+/// small enough to show that the time does not depend on the commands.
+#[test]
+fn s39_followers_with_a_high_cost_per_batch_set_the_pace_only_briefly() {
+    for (sync, cost, max_errors) in [(130, TRIVIAL, 0), (400, TRIVIAL, 0), (130, MILLI, 0), (250, MILLI, 15)] {
+        let run = run(Cell { round_trip: 0, busy: Busy::NoNode, event: Event::SlowSyncs(&[2, 3], sync * MILLI), cost });
+        assert!(run.errors().len() <= max_errors && !run.has_reported_overload, "{sync}: {:?}", run.errors());
     }
 }
 

@@ -35,6 +35,7 @@ deep-slow: export PATH := $(OPTIMISED_BIN):$(PATH):$(DEPLOY_TOOLS)/bin
 deep-slow: $(OPTIMISED) $(DEPLOY_TOOLS) ## deep: the tests that take too long for the gate
 	cargo test $(RUST) --lib -- --ignored storage::
 	cargo test $(RUST) --lib -- $(LMDB_CRASHES)
+	cargo test $(RUST_SIM) -- --ignored healthy::
 	@: 'compile the Go benchmark nodes first, so that the build does not count towards the timeout of a test'
 	! command -v go >/dev/null || $(MAKE) -C benches/peers hashicorp etcd
 	$(PYTEST) -m 'deep and not statements' $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES) tests/integrations)
@@ -48,6 +49,7 @@ deep-seeds: SEED := $(shell date +%s)
 deep-seeds: $(OPTIMISED) ## deep: both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
 	@echo "to repeat this run: make deep-seeds SEED=$(SEED)"
 	@$(MAKE) sim SEED=$(SEED) SIM_SEEDS=1500 LONG_SEEDS=40
+	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=1000 cargo test $(RUST_SIM) -- departures::
 	cargo test $(RUST) --no-fail-fast --lib -- --quiet
 	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -n 3 --dist=loadfile -m seeded
 	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=340 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
