@@ -35,6 +35,9 @@ from .upgrades import check_upgrade, lowest_version
 
 T = TypeVar("T")
 
+#: Replaces `NOT_STATE_ADVICE` for an object that a command creates outside the state. It must not change.
+_ADVICE_IN_OUTCOMES: Final = "Keep what is not replicated state, such as a logger, at module level or in a ClassVar"
+
 
 class Declared(NamedTuple):
     """The keyword arguments and metadata of a `class` statement that derives from `Replicated`."""
@@ -296,7 +299,9 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
             text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
             text = message_in(part.raft._format, text, kind=type(part).__name__, name=name)
             # The outcome of a command must have the same text in every release.
-            raise AttributeError(f"{text}. {NOT_STATE_ADVICE}" if type(part.raft) is MomentAlone else text)
+            if type(part.raft) is MomentAlone:
+                text += f". {_ADVICE_IN_OUTCOMES if Signature.is_running() else NOT_STATE_ADVICE}"
+            raise AttributeError(text)
         if name in layout.tables and RUNNING.assigned_tables is not None:
             value = RUNNING.assigned_tables.value_for(part, name, layout.tables[name], value)
         elif name in layout.tables:

@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import functools
 import inspect
+import traceback
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, Final
@@ -226,6 +227,11 @@ class Signature:
     def peek(self, data: msgspec.Raw) -> tuple[Any, ...]:
         """Decodes the arguments of a call for an estimate. Raises the decoder's exceptions."""
         return self._arguments.peek(data)
+
+    @staticmethod
+    def is_running() -> bool:
+        """Returns whether this thread is within `run`. It searches the stack, so that commands pay nothing for it."""
+        return any(frame.f_code is Signature.run.__code__ for frame, _ in traceback.walk_stack(inspect.currentframe()))
 
     def run(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import InvalidConfig, Raft, Replicated, SnapshotFailed, Timed, command
+from raftify_ffi import InvalidConfig, Raft, Replicated, SnapshotFailed, Table, Timed, command
 from support.harness import one_node
 from support.polling import until
 from support.replicated.replica import Replica
@@ -85,6 +85,31 @@ def test_a_counter_is_told_to_become_a_field() -> None:
 
         class Declared(Replicated):
             ids: itertools.count
+
+
+class Basket(Replicated):
+    rows: Table[int, int]
+
+    def __init__(self) -> None:
+        self.count = 0
+
+
+class Shop(Replicated):
+    @command
+    def open_basket(self) -> None:
+        Basket()
+
+
+def test_the_advice_in_the_outcome_of_a_command_is_that_of_earlier_releases() -> None:
+    with pytest.raises(AttributeError, match="such as `next_id: int` for a counter"):
+        Basket()
+
+    with pytest.raises(AttributeError) as caught:
+        Replica(Shop, format=7).call(Shop.open_basket)
+    assert str(caught.value) == (
+        "Basket.count is set but not declared; add `count: <type>` to Basket. Keep what is not replicated state, such "
+        "as a logger, at module level or in a ClassVar"
+    )
 
 
 class Hotel(Replicated):
