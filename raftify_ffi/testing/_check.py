@@ -89,7 +89,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
 
         found = look(steps)
         for text in mistakes:
-            warnings.warn(text, CheckWarning, stacklevel=2)
+            _warn(text)
         if found is None:
             return
         steps, found = _shortest(look, steps, found)
@@ -100,6 +100,18 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
                 found = detailed
                 break
     raise CheckFailed(_told(found, steps, one), [step.text for step in steps])
+
+
+def _warn(text: str) -> None:
+    """Warns at the caller of `check`. A correct class may get a warning, so a general `-W error` only shows it."""
+    __tracebackhide__ = True
+    try:
+        warnings.warn(text, CheckWarning, stacklevel=3)
+    except CheckWarning as warning:
+        if any(action == "error" and category is CheckWarning for action, _, category, _, _ in warnings.filters):
+            raise
+        caller = sys._getframe(2)
+        warnings.showwarning(warning, CheckWarning, caller.f_code.co_filename, caller.f_lineno)
 
 
 def _where(store: object) -> Setup:

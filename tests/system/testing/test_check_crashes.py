@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import warnings
+
 import pytest
 
 from raftify_ffi import Refused, Timed, command, query
@@ -47,3 +49,14 @@ def test_only_a_command_that_crashes_and_never_succeeds_gets_a_warning() -> None
     assert "Hotel.on_alarm is async" in handler
     assert crash.startswith("no call of Hotel.pay succeeded") and "hotel.pay(2) raised KeyError: 2" in crash
     assert {warning.filename for warning in caught} == {__file__}
+
+
+def test_only_an_error_filter_for_its_own_category_makes_a_warning_fail() -> None:
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("error")
+        check(Hotel, [(Hotel.cancel, 1)])
+        assert [(one.category, one.filename) for one in caught] == [(CheckWarning, __file__)] * 2
+
+        warnings.simplefilter("error", CheckWarning)
+        with pytest.raises(CheckWarning):
+            check(Hotel, [(Hotel.cancel, 1)])
