@@ -201,8 +201,10 @@ class Scope:
         return instance_of(arguments[0]) if arguments and class_of(container) is not tuple else UNKNOWN
 
     def _attribute(self, node: ast.Attribute) -> Any:
-        if isinstance(node.value, ast.Call) and self.resolve(node.value.func) is super:
-            return self._inherited(node.attr)
+        match node.value:
+            # Resolving any other callee here would double the work at each link of a chain of calls.
+            case ast.Call(func=ast.Name() as callee) if self.resolve(callee) is super:
+                return self._inherited(node.attr)
 
         owner = self.resolve(node.value)
         is_opaque = is_a(owner, Bound)  # the result of a property

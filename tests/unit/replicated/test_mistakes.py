@@ -162,6 +162,11 @@ def test_a_deterministic_command_gets_no_warning(load: Load, body: str) -> None:
     assert calls_in(desk(load, body)) == []
 
 
+def test_a_long_chain_of_calls_is_read_to_its_end(load: Load) -> None:
+    (warning,) = calls_in(desk(load, f"self._keep(key{'.text.strip()' * 40})\nself._keep(uuid4())"))
+    assert "calls uuid.uuid4()" in warning
+
+
 def test_a_warning_names_the_line_and_how_to_silence_it(load: Load) -> None:
     cls = desk(load, "self._keep(uuid4())")
     file = Path(str(sys.modules[cls.__module__].__file__))
