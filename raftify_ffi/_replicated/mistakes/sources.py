@@ -11,6 +11,7 @@ import types
 import uuid
 from typing import Any, Final, NamedTuple
 
+from ..random import EntryRandom
 from .names import is_a
 
 _NOW: Final = "Use self.raft.now instead"
@@ -24,6 +25,11 @@ _CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "thread_t
 #: These read the clock if they get fewer arguments than this.
 _TIME_CONVERSIONS: Final = {"gmtime": 1, "localtime": 1, "ctime": 1, "asctime": 1, "strftime": 2}
 _SECRETS: Final = ("token_bytes", "token_hex", "token_urlsafe", "randbelow", "randbits", "choice")
+_EQUIVALENT_DRAWS: Final = {
+    "choices": "`[self.raft.random.choice(options) for _ in range(k)]`, or for weights self.raft.random.random(),",
+    "uniform": "`a + (b - a) * self.raft.random.random()`",
+    "getrandbits": "`self.raft.random.randrange(2**k)`",
+}
 _METHODS_THAT_DRAW_NOTHING: Final = ("seed", "setstate", "getstate")
 
 
@@ -72,8 +78,17 @@ class Sources:
         if is_a(owner, random.SystemRandom):
             return Source(f"random.SystemRandom.{name}", _SECRET)
         if is_a(owner, random.Random) and name not in _METHODS_THAT_DRAW_NOTHING:
-            return Source(f"random.{name}", _RANDOM, generator=owner)
+            return Source(f"random.{name}", _advice_for_draw(name), generator=owner)
         return None
+
+
+def _advice_for_draw(name: str) -> str:
+    """`self.raft.random` has only some methods of `random.Random`."""
+    if hasattr(EntryRandom, name):
+        return f"Use self.raft.random.{name}() instead"
+    if name in _EQUIVALENT_DRAWS:
+        return f"Use {_EQUIVALENT_DRAWS[name]} instead"
+    return f"self.raft.random has no {name}(), so compute the value from self.raft.random.random(), or pass it as an argument"
 
 
 def generator_seeded_by(function: Any) -> random.Random | None:

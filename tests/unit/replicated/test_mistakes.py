@@ -125,6 +125,8 @@ def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
         ("self._keep(math.log(random.random()))", "calls random.random()"),
         ("if self.raft.version >= 2:\n    self._keep(uuid4())", "calls uuid.uuid4()"),
         ("self._keep(uuid4())  # raftify: ignore[row]", "calls uuid.uuid4()"),
+        ("self._keep(random.choices(key, k=4))", "[self.raft.random.choice(options) for _ in range(k)]"),
+        ("self._keep(random.gauss(0, 1))", "self.raft.random has no gauss()"),
     ],
 )
 def test_a_reachable_call_gets_one_warning(load: Load, body: str, expected: str) -> None:
