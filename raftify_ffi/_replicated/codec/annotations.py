@@ -4,6 +4,7 @@ codec, and builds the type text that nodes compare in a state's head.
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import dataclasses
 import enum
@@ -32,6 +33,13 @@ NOT_STATE_ADVICE: Final = (
     "Whatever commands change must be a declared field to be replicated, such as `next_id: int` for a counter. "
     "Keep only what is not state, such as a logger, at module level or in a ClassVar"
 )
+#: What to write instead of the common collections that are not supported.
+_REPLACEMENTS: Final[dict[object, str]] = {
+    collections.defaultdict: "Use a dict, with `setdefault` in commands and `get` in queries",
+    collections.Counter: "Use a dict, and count with `counts[key] = counts.get(key, 0) + 1`",
+    collections.OrderedDict: "Use a dict, which also keeps its order. To move a key to the end, pop it and assign it again",
+    collections.deque: "Use a list, with `pop(0)` for `popleft()`",
+}
 
 _SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}
 _COLLECTION_TYPES: Final[dict[type[seen.Type], Any]] = {
@@ -205,8 +213,9 @@ class _TypeWalk:
                 f"{name} is not supported, because it is a pydantic model; annotate it as raftify_ffi.Json, pass "
                 f'`model.model_dump(mode="json")`, and read it back with `{name}.model_validate(value)`'
             )
+        advice = _REPLACEMENTS.get(origin, NOT_STATE_ADVICE)
         raise TypeError(
-            f"{name} is not supported, because it cannot be serialized and restored unchanged. {NOT_STATE_ADVICE}. "
+            f"{name} is not supported, because it cannot be serialized and restored unchanged. {advice}. "
             f"Supported types: {SUPPORTED_TYPES}"
         )
 
