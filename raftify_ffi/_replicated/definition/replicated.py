@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import functools
 import inspect
+import threading
 import types
 import typing
 from collections.abc import Callable, Iterator
@@ -546,11 +548,19 @@ def _home_that_sets(cls: type[Any], field: str) -> str:
     return home.__name__ if home is not cls and "__init__" in home.__dict__ and "__init__" in cls.__dict__ else ""
 
 
+_LOCK_TYPES: Final = (type(threading.Lock()), type(threading.RLock()), asyncio.Lock)
+
+
 def check_fields(state: Any, interface: Interface) -> None:
     """Raises `TypeError` unless `__init__` set exactly the declared fields."""
     have, want = state.__dict__.keys() - {RESERVED_ATTRIBUTE}, interface.attributes
     kind = interface.cls.__name__
     if more := sorted(have - want):
+        if isinstance(state.__dict__[more[0]], _LOCK_TYPES):
+            raise TypeError(
+                f"{kind}.{more[0]} is a lock, which snapshots cannot include; remove it, because a node runs one "
+                "command at a time, and makes commands wait for queries"
+            )
         raise TypeError(
             f"{kind}.{more[0]} is set but not declared, so snapshots would not include it; add `{more[0]}: <type>` to "
             f"the class. {NOT_STATE_ADVICE}"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import itertools
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -111,3 +113,13 @@ async def test_the_status_names_an_invalid_field_until_a_snapshot_succeeds(tmp_p
         await raft.call(Hotel.book, "ann", True)
         await raft.snapshot()
         await until(lambda: raft.status.store_notice is None)
+
+
+@pytest.mark.parametrize("lock", [threading.Lock, threading.RLock, asyncio.Lock])
+def test_the_error_for_a_lock_advises_removing_it(lock: Any) -> None:
+    class Bank(Replicated):
+        def __init__(self) -> None:
+            self._lock = lock()
+
+    with pytest.raises(InvalidConfig, match=r"Bank\._lock is a lock, .* remove it"):
+        Raft.build(1, "127.0.0.1:0", Bank())
