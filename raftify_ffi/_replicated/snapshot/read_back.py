@@ -13,6 +13,7 @@ from ..codec.values import Codec, has_large_ints, types_in
 from ..definition.interface import Interface
 from ..definition.layout import Field
 
+CORRECTION_ADVICE: Final = "; run a command that corrects the value"
 _INVALID: Final = (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 
 
@@ -102,7 +103,7 @@ class ReadBack:
     def _invalid(self, field: Field, error: Exception) -> TypeError:
         name = f"{self.interface.cls.__name__}.{field.name}"
         text = f"{name} holds a value that is not a valid {field.kind.text}: {error}"
-        return blame(name, TypeError(f"{text}; run a command that corrects the value"))
+        return blame(name, TypeError(text + CORRECTION_ADVICE))
 
     def _report(self, field: Field, changed: str, fails: bool) -> None:
         name = f"{self.interface.cls.__name__}.{field.name}"

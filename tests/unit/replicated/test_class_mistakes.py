@@ -6,6 +6,7 @@ import asyncio
 import functools
 import itertools
 import threading
+from collections import deque
 from pathlib import Path
 from typing import Any
 
@@ -123,3 +124,14 @@ def test_the_error_for_a_lock_advises_removing_it(lock: Any) -> None:
 
     with pytest.raises(InvalidConfig, match=r"Bank\._lock is a lock, .* remove it"):
         Raft.build(1, "127.0.0.1:0", Bank())
+
+
+def test_the_error_for_an_invalid_initial_value_points_to_init() -> None:
+    class Jobs(Replicated):
+        pending: list[int]
+
+        def __init__(self) -> None:
+            self.pending = deque()  # type: ignore[assignment]
+
+    with pytest.raises(InvalidConfig, match="deque is unsupported; change the value that __init__ sets"):
+        Raft.build(1, "127.0.0.1:0", Jobs())
