@@ -23,6 +23,7 @@ from ..definition.interface import ALARM_HANDLER, Interface
 from ..definition.upgrades import has_upgrade
 from ..timed import Timed
 from ..versions.sources import source_of
+from .counters import drawn_counter, increased_counters
 from .findings import Check, Finding
 from .logged_values import logged_nodes
 from .names import UNKNOWN, Attributes, Bound, Instance, Scope, bind, is_a
@@ -81,13 +82,13 @@ def _entry_points(interface: Interface, attributes: Attributes) -> Iterator[tupl
 
 def _finding(entry_point: str, call: _Call) -> Finding:
     if call.field:
-        action = f"omits {call.field}, whose default factory calls {call.source.name}()"
+        action = f"omits {call.field}, whose default factory {call.source.problem}"
         advice = f"Pass a value for {call.field} here. {call.source.advice}"
     else:
-        action = f"calls {call.source.name}()"
+        action = call.source.problem
         advice = call.source.advice
 
-    problem = f"{call.place}: {entry_point} {action}, which has another result on each node and after each restart"
+    problem = f"{call.place}: {entry_point} {action}"
     subject = f"{call.place} {call.field} {call.source.name}"
     return Finding(Check.CALL, subject, problem, f"{advice}. {_DEPLOYING}", "that line")
 
@@ -184,6 +185,7 @@ class _FunctionReader(ast.NodeVisitor):
         self._receiver = receiver
         self._is_result_logged = is_result_logged
         self._scope = self._new_scope()
+        self._counters = increased_counters(tree, self._scope)
         self._calls: list[_Call] = []
 
     def _new_scope(self) -> Scope:
@@ -306,6 +308,8 @@ class _FunctionReader(ast.NodeVisitor):
             self.visit(node.value)
         if isinstance(node.ctx, ast.Load):
             self._follow(self._scope.resolve(node), node)
+            if self._counters and (counter := self._counters.get(ast.unparse(node))) is not None:
+                self._report(node, counter)
 
     visit_Attribute = visit_Name
 
@@ -323,7 +327,7 @@ class _FunctionReader(ast.NodeVisitor):
         if generator is not None and (node.args or node.keywords):
             self._search.seeded.add(generator)
 
-        source = self._source_of(function, node.args, node.keywords)
+        source = self._source_of(function, node.args, node.keywords) or drawn_counter(function, node, self._scope)
         if source is not None:
             self._report(node, source)
         elif is_a(function, type):
@@ -348,7 +352,7 @@ class _FunctionReader(ast.NodeVisitor):
         names = {node.attr for node in ast.walk(self._tree) if isinstance(node, ast.Attribute)}
         return not names.isdisjoint(("seed", "setstate"))
 
-    def _report(self, node: ast.Call, source: Source, field: str = "") -> None:
+    def _report(self, node: ast.expr, source: Source, field: str = "") -> None:
         if node not in self._logged and not is_line_silenced(Check.CALL, self._file, node):
             self._calls.append(_Call(f"{self._file}:{node.lineno}", source, field))
 

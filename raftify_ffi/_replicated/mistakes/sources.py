@@ -40,6 +40,13 @@ class Source(NamedTuple):
     safe_argument_count: int | None = None
     #: The generator that it draws from, if a command could seed that.
     generator: random.Random | None = None
+    is_counter: bool = False
+
+    @property
+    def problem(self) -> str:
+        if self.is_counter:
+            return f"uses the counter {self.name}, which is not part of the state, so a restart resets it"
+        return f"calls {self.name}(), which has another result on each node and after each restart"
 
 
 class Sources:

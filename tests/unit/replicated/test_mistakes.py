@@ -22,10 +22,19 @@ from support.replicated.replica import Replica
 from support.running.doc_examples import ROOT, blocks
 
 DESK = """
-import functools, logging, math, os, random, secrets, time, uuid
+import functools, itertools, logging, math, os, random, secrets, time, uuid
 from time import time as clock
 log = logging.getLogger("desk")
 GENERATOR = random.Random(1)
+IDS, last = itertools.count(), 0
+def next_id():
+    global last
+    last += 1
+    return last
+@dataclass
+class Order:
+    id: int = field(default_factory=lambda: next(IDS))
+    count = 0
 def stamp():
     return time.time()
 def countdown(n):
@@ -125,6 +134,9 @@ def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
         ("self._keep(math.log(random.random()))", "calls random.random()"),
         ("if self.raft.version >= 2:\n    self._keep(uuid4())", "calls uuid.uuid4()"),
         ("self._keep(uuid4())  # raftify: ignore[row]", "calls uuid.uuid4()"),
+        ("self._keep(next_id())", "uses the counter last, which is not part of the state"),
+        ("self._keep(Order())", "omits Order.id, whose default factory uses the counter IDS"),
+        ("Order.count += 1\nself._keep(Order.count)", "uses the counter Order.count"),
         ("self._keep(random.choices(key, k=4))", "[self.raft.random.choice(options) for _ in range(k)]"),
         ("self._keep(random.gauss(0, 1))", "self.raft.random has no gauss()"),
     ],
@@ -158,6 +170,12 @@ def test_a_reachable_call_gets_one_warning(load: Load, body: str, expected: str)
         "if self.raft.version >= 2:\n    return\nself._keep(uuid4())",
         "self._keep(uuid4())  # raftify: ignore[call]",
         "self._keep(uuid4())  # raftify: ignore",
+        "global last\nlast += 1\nif last % 100 == 0:\n    log.info('%s calls', last)",
+        "global last\nlast += 1\nself._keep(last)\nlast -= 1",
+        "Order.count += 1",
+        "log.info('call %s', next(IDS))",
+        "ids = itertools.count()\nself._keep(next(ids))",
+        "order = Order(1)\norder.id += 1\nself._keep(order.id)",
     ],
 )
 def test_a_deterministic_command_gets_no_warning(load: Load, body: str) -> None:
