@@ -28,7 +28,7 @@ from .findings import Check, Finding
 from .logged_values import logged_nodes
 from .names import UNKNOWN, Attributes, Bound, Instance, Scope, bind, is_a
 from .silencing import is_field_silenced, is_line_silenced
-from .sources import Source, Sources, generator_seeded_by
+from .sources import Source, Sources, generator_seeded_by, salted_hash
 
 _DEPLOYING: Final = (
     "To deploy that edit to an existing cluster, raise the class's version, mark each affected command with "
@@ -328,6 +328,8 @@ class _FunctionReader(ast.NodeVisitor):
             self._search.seeded.add(generator)
 
         source = self._source_of(function, node.args, node.keywords) or drawn_counter(function, node, self._scope)
+        if source is None and function is hash and node.args:
+            source = salted_hash(self._scope.resolve(node.args[0]))
         if source is not None:
             self._report(node, source)
         elif is_a(function, type):

@@ -12,7 +12,7 @@ import uuid
 from typing import Any, Final, NamedTuple
 
 from ..random import EntryRandom
-from .names import is_a
+from .names import class_of, is_a
 
 _NOW: Final = "Use self.raft.now instead"
 _DATETIME: Final = "Use datetime.fromtimestamp(self.raft.now, timezone.utc) instead"
@@ -96,6 +96,14 @@ def _advice_for_draw(name: str) -> str:
     if name in _EQUIVALENT_DRAWS:
         return f"Use {_EQUIVALENT_DRAWS[name]} instead"
     return f"self.raft.random has no {name}(), so compute the value from self.raft.random.random(), or pass it as an argument"
+
+
+def salted_hash(argument: Any) -> Source | None:
+    """Recognises `hash` of a str or bytes, unless the process has a fixed seed for it."""
+    is_salted = os.environ.get("PYTHONHASHSEED", "") in ("", "random")
+    if is_salted and class_of(argument) in (str, bytes):
+        return Source("hash", "Use zlib.crc32 or hashlib.sha256 of the encoded text instead")
+    return None
 
 
 def generator_seeded_by(function: Any) -> random.Random | None:

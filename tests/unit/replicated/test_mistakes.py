@@ -192,6 +192,14 @@ def test_a_warning_names_the_line_and_how_to_silence_it(load: Load) -> None:
     assert "`# raftify: ignore[call]`" in warning
 
 
+@pytest.mark.parametrize(("value", "hash_seed", "count"), [("key", "", 1), ("key", "7", 0), ("len(key)", "", 0)])
+def test_a_hash_gets_a_warning_if_it_differs_between_processes(
+    load: Load, monkeypatch: pytest.MonkeyPatch, value: str, hash_seed: str, count: int
+) -> None:
+    monkeypatch.setenv("PYTHONHASHSEED", hash_seed)
+    assert len(calls_in(desk(load, f"self._keep(hash({value}))"))) == count
+
+
 def test_a_default_factory_can_be_silenced_at_its_field(load: Load) -> None:
     assert calls_in(desk(load, "self.tickets[key] = Ticket()", {"#id": "# raftify: ignore[call]"})) == []
 
