@@ -41,6 +41,7 @@ from ..index_gaps import MIN_GAP, IndexGap, merged
 from ..mistakes.calls import find_calls
 from ..mistakes.changed_rows import RowCheck
 from ..mistakes.findings import Findings
+from ..mistakes.query_writes import find_query_writes
 from ..mistakes.shared_objects import find_shared_objects
 from ..mistakes.suspended_handlers import find_suspended_handlers
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
@@ -153,9 +154,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.node_host = MachineHost()
 
     def check_calls(self) -> None:
-        """Adds to `findings` the calls in the class's source that are not deterministic, and handlers that never run."""
+        """Adds to `findings` what the source shows: nondeterministic calls, queries that write, and handlers that never run."""
         newest = self.declared[max(self.declared)]
         self.findings.add(find_calls(newest))
+        self.findings.add(find_query_writes(newest))
         self.findings.add(find_suspended_handlers(newest))
 
     async def check_shared_objects(self) -> None:

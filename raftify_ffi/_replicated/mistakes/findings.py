@@ -20,6 +20,7 @@ class Check(enum.Enum):
 
     CALL = "call"
     HANDLER = "handler"
+    QUERY = "query"
     REPLAY = "replay"
     SHARED = "shared"
     ROW = "row"

@@ -16,6 +16,7 @@ import pytest
 from raftify_ffi import Refused, Replicated, kit
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.mistakes.calls import find_calls
+from raftify_ffi._replicated.mistakes.query_writes import find_query_writes
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
@@ -95,7 +96,8 @@ class Desk(Base, version=2):
 
 def calls_in(cls: type[Any]) -> list[str]:
     versions = versions_of(cls)
-    return list(dict.fromkeys(finding.text for finding in find_calls(versions[max(versions)])))
+    newest = versions[max(versions)]
+    return list(dict.fromkeys(finding.text for finding in find_calls(newest) + find_query_writes(newest)))
 
 
 def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
@@ -340,6 +342,31 @@ async def test_a_comment_on_a_field_silences_its_warning(load: Load) -> None:
     comments = {"#waiting": "# raftify: ignore[shared]", "#rows": "# raftify: ignore[row]"}
     replica = depot(load, "self.waiting.append(self.parcels[1])\nself.rows[1].weight += 1", comments)
     assert await warnings_after_runs(replica) == []
+
+
+@pytest.mark.parametrize(
+    ("body", "count"),
+    [
+        ("parcel = self.parcels.get(number)\nif parcel:\n    parcel.weight += 1", 1),
+        ("if parcel := self.parcels.get(number):\n    parcel.labels.append('seen')", 1),
+        ("for _, parcel in list(self.parcels.items()):\n    parcel.weight = 0", 1),
+        ("self.parcels[1].labels[:] = []", 1),
+        ("del self.parcels[number]", 1),
+        ("self.shelves['a'].parcels.sort()", 1),
+        ("self.waiting.sort()  # raftify: ignore[query]", 0),
+        ("waiting = list(self.waiting)\nwaiting.sort()", 0),
+        ("waiting = self.waiting[:]\nwaiting.pop()", 0),
+        ("parcel = self.parcels[1]\nparcel = copy.copy(parcel)\nparcel.weight = 0", 0),
+        ("for parcel in copy.deepcopy(self.waiting):\n    parcel.weight = 0", 0),
+        ("row = self.rows[1]\nrow.weight += 1\nself.lists[1].sort()", 0),
+        ("self.parcels[1].cached = 1", 0),
+    ],
+)
+def test_a_query_gets_a_warning_if_it_changes_the_state(load: Load, body: str, count: int) -> None:
+    replica = depot(load, body, {"@command\n    def run": "@query\n    def run"})
+    warnings = calls_in(type(replica.state))
+    assert len(warnings) == count
+    assert all("Depot.run is a query, but this line changes the state" in warning for warning in warnings)
 
 
 def test_only_the_first_runs_that_use_rows_are_watched(load: Load) -> None:

@@ -26,12 +26,12 @@ class Ticket(Replicated):
 
     @query
     def draw(self) -> int:
-        self.last += 1
+        self.last += 1  # raftify: ignore[query]
         return self.last
 
     @query
     def seat(self, name: str) -> int:
-        return self.seats.setdefault(name, 5)
+        return self.seats.setdefault(name, 5)  # raftify: ignore[query]
 
     @cached_property
     def shown(self) -> str:
