@@ -24,6 +24,7 @@ from ..definition.upgrades import has_upgrade
 from ..timed import Timed
 from ..versions.sources import source_of
 from .counters import drawn_counter, increased_counters
+from .fallbacks import field_test, passed_fields
 from .findings import Check, Finding
 from .logged_values import logged_nodes
 from .names import UNKNOWN, Attributes, Bound, Instance, Scope, bind, is_a
@@ -117,8 +118,10 @@ class _Search:
         self.seeded = set()
         return self.follow(entry_point, is_result_logged=False)
 
-    def follow(self, target: Any, *, is_result_logged: bool) -> list[_Call]:
-        """Returns the calls that a function reaches, or nothing if `target` is not a function of the application."""
+    def follow(self, target: Any, *, is_result_logged: bool, passed: frozenset[str] = frozenset()) -> list[_Call]:
+        """Returns the calls that a function reaches, or nothing if `target` is not a function of the application.
+        For a `__post_init__`, `passed` names the fields that have a value.
+        """
         receiver = UNKNOWN
         if is_a(target, Bound):
             target, receiver = target.function, target.receiver
@@ -131,10 +134,12 @@ class _Search:
             return [] if wrapped is None else self.follow(Bound(wrapped, receiver), is_result_logged=is_result_logged)
 
         receiver_id = id(receiver.annotation if is_a(receiver, Instance) else receiver)
-        key = target, receiver_id, is_result_logged, frozenset(self.seeded)
+        key = target, receiver_id, is_result_logged, frozenset(self.seeded), passed
         if key not in self._results:
             self._results[key] = [], set()  # for a function that calls itself
-            calls = _FunctionReader(self, target, tree, receiver, is_result_logged=is_result_logged).read()
+            calls = _FunctionReader(
+                self, target, tree, receiver, is_result_logged=is_result_logged, passed=passed
+            ).read()
             # A decorator's wrapper usually calls its function with `*args`, which hides the receiver.
             if (wrapped := _wrapped_by(target)) is not None:
                 calls += self.follow(Bound(wrapped, receiver), is_result_logged=is_result_logged)
@@ -177,6 +182,7 @@ class _FunctionReader(ast.NodeVisitor):
         receiver: Any,
         *,
         is_result_logged: bool,
+        passed: frozenset[str],
     ) -> None:
         self._search = search
         self._file = function.__code__.co_filename
@@ -184,6 +190,7 @@ class _FunctionReader(ast.NodeVisitor):
         self._function = function
         self._receiver = receiver
         self._is_result_logged = is_result_logged
+        self._passed = passed
         self._scope = self._new_scope()
         self._counters = increased_counters(tree, self._scope)
         self._calls: list[_Call] = []
@@ -224,7 +231,7 @@ class _FunctionReader(ast.NodeVisitor):
         return False
 
     def _version_test(self, test: ast.expr) -> bool | None:
-        """Returns the result of a test such as `self.raft.version < 2` in the newest version, or None for other tests."""
+        """Returns the result of a test such as `self.raft.version < 2` in the newest version, or None if it is unknown."""
         match test:
             case ast.Compare(
                 left=ast.Attribute(value=ast.Attribute(attr=context), attr="version"),
@@ -232,7 +239,13 @@ class _FunctionReader(ast.NodeVisitor):
                 comparators=[ast.Constant(value=int(number))],
             ) if context == RESERVED_ATTRIBUTE and type(comparison) in _COMPARISONS:
                 return _COMPARISONS[type(comparison)](self._search.version, number)
-        return None
+        return field_test(test, self._passed)
+
+    def visit_BoolOp(self, node: ast.BoolOp) -> None:
+        for value in node.values:
+            self.visit(value)
+            if field_test(value, self._passed) is isinstance(node.op, ast.Or):
+                return
 
     def visit_If(self, node: ast.If) -> None:
         self.visit(node.test)
@@ -313,10 +326,10 @@ class _FunctionReader(ast.NodeVisitor):
 
     visit_Attribute = visit_Name
 
-    def _follow(self, target: Any, node: ast.expr) -> None:
-        calls = self._search.follow(target, is_result_logged=False)
+    def _follow(self, target: Any, node: ast.expr, passed: frozenset[str] = frozenset()) -> None:
+        calls = self._search.follow(target, is_result_logged=False, passed=passed)
         if calls and node in self._logged:
-            calls = self._search.follow(target, is_result_logged=True)
+            calls = self._search.follow(target, is_result_logged=True, passed=passed)
         self._calls += calls
 
     def visit_Call(self, node: ast.Call) -> None:
@@ -359,8 +372,11 @@ class _FunctionReader(ast.NodeVisitor):
             self._calls.append(_Call(f"{self._file}:{node.lineno}", source, field))
 
     def _visit_construction(self, cls: type[Any], node: ast.Call) -> None:
-        for name in ("__init__", "__post_init__"):
-            self._follow(bind(self._search.attributes.of_class(cls, name), cls, Instance(cls)), node)
+        for name, passed in (
+            ("__init__", frozenset[str]()),
+            ("__post_init__", passed_fields(cls, node, self._tree.args)),
+        ):
+            self._follow(bind(self._search.attributes.of_class(cls, name), cls, Instance(cls)), node, passed)
 
         for name, factory in _omitted_factories(cls, node):
             sources = self._sources_of_factory(factory)

@@ -202,6 +202,30 @@ def test_a_hash_gets_a_warning_if_it_differs_between_processes(
     assert len(calls_in(desk(load, f"self._keep(hash({value}))"))) == count
 
 
+@pytest.mark.parametrize(
+    "fallback",
+    [
+        "self.id = self.id or str(uuid4())",
+        "if self.id is None: self.id = str(uuid4())",
+        "self.id = str(uuid4()) if not self.id else self.id",
+    ],
+)
+def test_a_fallback_gets_a_warning_only_where_the_field_may_be_missing(load: Load, fallback: str) -> None:
+    program = f"""
+@dataclass
+class Job:
+    id: str | None = None
+    def __post_init__(self):
+        {fallback}
+class Jobs(Replicated):
+    @command
+    def add(self, required: str, optional: str | None) -> None:
+        Job(ARGUMENTS)
+"""
+    for arguments, count in {"required": 0, "id=required": 0, "": 1, "None": 1, "optional": 1}.items():
+        assert len(calls_in(load(program, {"ARGUMENTS": arguments}).Jobs)) == count, arguments
+
+
 def test_a_default_factory_can_be_silenced_at_its_field(load: Load) -> None:
     assert calls_in(desk(load, "self.tickets[key] = Ticket()", {"#id": "# raftify: ignore[call]"})) == []
 
