@@ -20,6 +20,7 @@ import msgspec
 from ..._util.module_origins import is_application
 from ..context import RESERVED_ATTRIBUTE
 from ..definition.interface import ALARM_HANDLER, Interface
+from ..definition.replicated import Replicated
 from ..definition.upgrades import has_upgrade
 from ..timed import Timed
 from ..versions.sources import source_of
@@ -27,7 +28,7 @@ from .counters import drawn_counter, increased_counters
 from .fallbacks import field_test, passed_fields
 from .findings import Check, Finding
 from .logged_values import logged_nodes
-from .names import UNKNOWN, Attributes, Bound, Instance, Scope, bind, is_a
+from .names import UNKNOWN, Attributes, Bound, Instance, Scope, bind, class_of, is_a
 from .silencing import is_field_silenced, is_line_silenced
 from .sources import Source, Sources, generator_seeded_by, salted_hash
 
@@ -52,6 +53,8 @@ class _Call(NamedTuple):
     source: Source
     #: The field whose default factory makes the call, such as `Ticket.id`.
     field: str = ""
+    #: Whether the call is in a method of a `Replicated` class.
+    has_context: bool = True
 
 
 def find_calls(interface: Interface) -> list[Finding]:
@@ -88,6 +91,8 @@ def _finding(entry_point: str, call: _Call) -> Finding:
     else:
         action = call.source.problem
         advice = call.source.advice
+        if not call.has_context:
+            advice += ". Do that in the command, and pass the value to this function or record"
 
     problem = f"{call.place}: {entry_point} {action}"
     subject = f"{call.place} {call.field} {call.source.name}"
@@ -369,7 +374,8 @@ class _FunctionReader(ast.NodeVisitor):
 
     def _report(self, node: ast.expr, source: Source, field: str = "") -> None:
         if node not in self._logged and not is_line_silenced(Check.CALL, self._file, node):
-            self._calls.append(_Call(f"{self._file}:{node.lineno}", source, field))
+            has_context = issubclass(class_of(self._receiver), Replicated)
+            self._calls.append(_Call(f"{self._file}:{node.lineno}", source, field, has_context))
 
     def _visit_construction(self, cls: type[Any], node: ast.Call) -> None:
         for name, passed in (

@@ -110,6 +110,8 @@ def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
         ("self._keep(uuid.uuid4())", "calls uuid.uuid4()"),
         ("self._keep(clock())", "Use self.raft.now"),
         ("self._keep(stamp())", "calls time.time()"),
+        ("self._keep(stamp())", "Do that in the command, and pass the value"),
+        ("self._keep(clock())", "Use self.raft.now instead. To deploy"),
         ("self._keep(datetime.now().isoformat())", "calls datetime.now()"),
         ("self._keep(time.strftime('%Y'))", "calls time.strftime()"),
         ("self._keep(random.choice(key))", "Use self.raft.random"),
