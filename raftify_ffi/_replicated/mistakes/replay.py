@@ -14,7 +14,7 @@ def differing_replay(interface: Interface, label: str, index: int) -> list[Findi
 
     problem = f"the same release has replayed the log to another state: {label} differs at index {index}"
     advice = (
-        "Possible causes are a command that is not deterministic, a query that changes the state, an object that is "
+        "Possible causes are a command that is not deterministic (for example, it iterates over a set), a query that changes the state, an object that is "
         "stored twice, and a dependency that has changed. Run the commands with raftify_ffi.testing.check to find the "
         "line. The node keeps the replayed state, so run `raftify_cli verify` to compare it with the other members'"
     )

@@ -68,3 +68,4 @@ async def test_a_replay_by_the_same_release_is_compared(
 
     assert status.error is None
     assert (status.store_notice or "").count(REPLAY) == caplog.text.count(REPLAY) == warning_count
+    assert caplog.text.count("iterates over a set") == warning_count
