@@ -45,12 +45,12 @@ class TracebackLog:
         self._places: set[_Place] = set()
         self._logged_at: deque[float] = deque(maxlen=MAX_PER_INTERVAL)
 
-    def report(self, source: str, error: BaseException) -> None:
+    def report(self, source: str, error: BaseException, advice: str = "") -> None:
         """Logs an exception if its place is new. `source` is what raised it, such as "a query"."""
         with suppress(Exception):  # a failure to log must not change the call's outcome
-            self._report(source, error)
+            self._report(source, error, advice)
 
-    def _report(self, source: str, error: BaseException) -> None:
+    def _report(self, source: str, error: BaseException, advice: str) -> None:
         if isinstance(error, Refused) or not isinstance(error, Exception) or not self._has_room():
             return
 
@@ -63,10 +63,11 @@ class TracebackLog:
         self._logged_at.append(self._clock())
         self._log.warning(
             "%s raised %s (in %s). Only the first exception from this place is logged. If it is expected, raise "
-            "raftify_ffi.Refused instead, which is not logged",
+            "raftify_ffi.Refused instead, which is not logged%s",
             source,
             text_of(error),
             place.location,
+            advice and f". {advice}",
             exc_info=error,
         )
 

@@ -67,6 +67,7 @@ async def test_each_place_in_a_command_is_logged_once(tmp_path: Path, caplog: py
 
     missing, rejected, *parsed = tracebacks(caplog)
     assert "self.coupons.pop(coupon)" in missing.exc_text
+    assert "Changes made before an exception remain" in missing.getMessage()
     assert f"KeyError: 'coupon 0' (in {__file__}:" in missing.getMessage()
     assert "ValueError: no\\nforged\\x1b[2J" in rejected.exc_text
     assert "\nforged" not in caplog.text and "\x1b[2J" not in caplog.text
