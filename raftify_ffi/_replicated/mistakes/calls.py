@@ -20,14 +20,17 @@ import msgspec
 from ..._util.module_origins import is_application
 from ..context import RESERVED_ATTRIBUTE
 from ..definition.interface import ALARM_HANDLER, Interface
+from ..definition.replicated import Replicated
 from ..definition.upgrades import has_upgrade
 from ..timed import Timed
 from ..versions.sources import source_of
+from .counters import drawn_counter, increased_counters
+from .fallbacks import field_test, passed_fields
 from .findings import Check, Finding
 from .logged_values import logged_nodes
-from .names import UNKNOWN, Attributes, Bound, Instance, Scope, bind, is_a
+from .names import UNKNOWN, Attributes, Bound, Instance, Scope, bind, class_of, is_a
 from .silencing import is_field_silenced, is_line_silenced
-from .sources import Source, Sources, generator_seeded_by
+from .sources import Source, Sources, generator_seeded_by, salted_hash
 
 _DEPLOYING: Final = (
     "To deploy that edit to an existing cluster, raise the class's version, mark each affected command with "
@@ -50,6 +53,8 @@ class _Call(NamedTuple):
     source: Source
     #: The field whose default factory makes the call, such as `Ticket.id`.
     field: str = ""
+    #: Whether the call is in a method of a `Replicated` class.
+    has_context: bool = True
 
 
 def find_calls(interface: Interface) -> list[Finding]:
@@ -81,13 +86,15 @@ def _entry_points(interface: Interface, attributes: Attributes) -> Iterator[tupl
 
 def _finding(entry_point: str, call: _Call) -> Finding:
     if call.field:
-        action = f"omits {call.field}, whose default factory calls {call.source.name}()"
+        action = f"omits {call.field}, whose default factory {call.source.problem}"
         advice = f"Pass a value for {call.field} here. {call.source.advice}"
     else:
-        action = f"calls {call.source.name}()"
+        action = call.source.problem
         advice = call.source.advice
+        if not call.has_context:
+            advice += ". Do that in the command, and pass the value to this function or record"
 
-    problem = f"{call.place}: {entry_point} {action}, which has another result on each node and after each restart"
+    problem = f"{call.place}: {entry_point} {action}"
     subject = f"{call.place} {call.field} {call.source.name}"
     return Finding(Check.CALL, subject, problem, f"{advice}. {_DEPLOYING}", "that line")
 
@@ -116,8 +123,10 @@ class _Search:
         self.seeded = set()
         return self.follow(entry_point, is_result_logged=False)
 
-    def follow(self, target: Any, *, is_result_logged: bool) -> list[_Call]:
-        """Returns the calls that a function reaches, or nothing if `target` is not a function of the application."""
+    def follow(self, target: Any, *, is_result_logged: bool, passed: frozenset[str] = frozenset()) -> list[_Call]:
+        """Returns the calls that a function reaches, or nothing if `target` is not a function of the application.
+        For a `__post_init__`, `passed` names the fields that have a value.
+        """
         receiver = UNKNOWN
         if is_a(target, Bound):
             target, receiver = target.function, target.receiver
@@ -130,10 +139,12 @@ class _Search:
             return [] if wrapped is None else self.follow(Bound(wrapped, receiver), is_result_logged=is_result_logged)
 
         receiver_id = id(receiver.annotation if is_a(receiver, Instance) else receiver)
-        key = target, receiver_id, is_result_logged, frozenset(self.seeded)
+        key = target, receiver_id, is_result_logged, frozenset(self.seeded), passed
         if key not in self._results:
             self._results[key] = [], set()  # for a function that calls itself
-            calls = _FunctionReader(self, target, tree, receiver, is_result_logged=is_result_logged).read()
+            calls = _FunctionReader(
+                self, target, tree, receiver, is_result_logged=is_result_logged, passed=passed
+            ).read()
             # A decorator's wrapper usually calls its function with `*args`, which hides the receiver.
             if (wrapped := _wrapped_by(target)) is not None:
                 calls += self.follow(Bound(wrapped, receiver), is_result_logged=is_result_logged)
@@ -176,6 +187,7 @@ class _FunctionReader(ast.NodeVisitor):
         receiver: Any,
         *,
         is_result_logged: bool,
+        passed: frozenset[str],
     ) -> None:
         self._search = search
         self._file = function.__code__.co_filename
@@ -183,7 +195,9 @@ class _FunctionReader(ast.NodeVisitor):
         self._function = function
         self._receiver = receiver
         self._is_result_logged = is_result_logged
+        self._passed = passed
         self._scope = self._new_scope()
+        self._counters = increased_counters(tree, self._scope)
         self._calls: list[_Call] = []
 
     def _new_scope(self) -> Scope:
@@ -222,7 +236,7 @@ class _FunctionReader(ast.NodeVisitor):
         return False
 
     def _version_test(self, test: ast.expr) -> bool | None:
-        """Returns the result of a test such as `self.raft.version < 2` in the newest version, or None for other tests."""
+        """Returns the result of a test such as `self.raft.version < 2` in the newest version, or None if it is unknown."""
         match test:
             case ast.Compare(
                 left=ast.Attribute(value=ast.Attribute(attr=context), attr="version"),
@@ -230,7 +244,13 @@ class _FunctionReader(ast.NodeVisitor):
                 comparators=[ast.Constant(value=int(number))],
             ) if context == RESERVED_ATTRIBUTE and type(comparison) in _COMPARISONS:
                 return _COMPARISONS[type(comparison)](self._search.version, number)
-        return None
+        return field_test(test, self._passed)
+
+    def visit_BoolOp(self, node: ast.BoolOp) -> None:
+        for value in node.values:
+            self.visit(value)
+            if field_test(value, self._passed) is isinstance(node.op, ast.Or):
+                return
 
     def visit_If(self, node: ast.If) -> None:
         self.visit(node.test)
@@ -306,13 +326,15 @@ class _FunctionReader(ast.NodeVisitor):
             self.visit(node.value)
         if isinstance(node.ctx, ast.Load):
             self._follow(self._scope.resolve(node), node)
+            if self._counters and (counter := self._counters.get(ast.unparse(node))) is not None:
+                self._report(node, counter)
 
     visit_Attribute = visit_Name
 
-    def _follow(self, target: Any, node: ast.expr) -> None:
-        calls = self._search.follow(target, is_result_logged=False)
+    def _follow(self, target: Any, node: ast.expr, passed: frozenset[str] = frozenset()) -> None:
+        calls = self._search.follow(target, is_result_logged=False, passed=passed)
         if calls and node in self._logged:
-            calls = self._search.follow(target, is_result_logged=True)
+            calls = self._search.follow(target, is_result_logged=True, passed=passed)
         self._calls += calls
 
     def visit_Call(self, node: ast.Call) -> None:
@@ -323,7 +345,9 @@ class _FunctionReader(ast.NodeVisitor):
         if generator is not None and (node.args or node.keywords):
             self._search.seeded.add(generator)
 
-        source = self._source_of(function, node.args, node.keywords)
+        source = self._source_of(function, node.args, node.keywords) or drawn_counter(function, node, self._scope)
+        if source is None and function is hash and node.args:
+            source = salted_hash(self._scope.resolve(node.args[0]))
         if source is not None:
             self._report(node, source)
         elif is_a(function, type):
@@ -348,13 +372,17 @@ class _FunctionReader(ast.NodeVisitor):
         names = {node.attr for node in ast.walk(self._tree) if isinstance(node, ast.Attribute)}
         return not names.isdisjoint(("seed", "setstate"))
 
-    def _report(self, node: ast.Call, source: Source, field: str = "") -> None:
+    def _report(self, node: ast.expr, source: Source, field: str = "") -> None:
         if node not in self._logged and not is_line_silenced(Check.CALL, self._file, node):
-            self._calls.append(_Call(f"{self._file}:{node.lineno}", source, field))
+            has_context = issubclass(class_of(self._receiver), Replicated)
+            self._calls.append(_Call(f"{self._file}:{node.lineno}", source, field, has_context))
 
     def _visit_construction(self, cls: type[Any], node: ast.Call) -> None:
-        for name in ("__init__", "__post_init__"):
-            self._follow(bind(self._search.attributes.of_class(cls, name), cls, Instance(cls)), node)
+        for name, passed in (
+            ("__init__", frozenset[str]()),
+            ("__post_init__", passed_fields(cls, node, self._tree.args)),
+        ):
+            self._follow(bind(self._search.attributes.of_class(cls, name), cls, Instance(cls)), node, passed)
 
         for name, factory in _omitted_factories(cls, node):
             sources = self._sources_of_factory(factory)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import itertools
+import threading
+from collections import deque
 from pathlib import Path
 from typing import Any
 
@@ -136,3 +139,24 @@ async def test_the_status_names_an_invalid_field_until_a_snapshot_succeeds(tmp_p
         await raft.call(Hotel.book, "ann", True)
         await raft.snapshot()
         await until(lambda: raft.status.store_notice is None)
+
+
+@pytest.mark.parametrize("lock", [threading.Lock, threading.RLock, asyncio.Lock])
+def test_the_error_for_a_lock_advises_removing_it(lock: Any) -> None:
+    class Bank(Replicated):
+        def __init__(self) -> None:
+            self._lock = lock()
+
+    with pytest.raises(InvalidConfig, match=r"Bank\._lock is a lock, .* remove it"):
+        Raft.build(1, "127.0.0.1:0", Bank())
+
+
+def test_the_error_for_an_invalid_initial_value_points_to_init() -> None:
+    class Jobs(Replicated):
+        pending: list[int]
+
+        def __init__(self) -> None:
+            self.pending = deque()  # type: ignore[assignment]
+
+    with pytest.raises(InvalidConfig, match="deque is unsupported; change the value that __init__ sets"):
+        Raft.build(1, "127.0.0.1:0", Jobs())

@@ -16,16 +16,26 @@ import pytest
 from raftify_ffi import Refused, Replicated, kit
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.mistakes.calls import find_calls
+from raftify_ffi._replicated.mistakes.query_writes import find_query_writes
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
 from support.running.doc_examples import ROOT, blocks
 
 DESK = """
-import functools, logging, math, os, random, secrets, time, uuid
+import functools, itertools, logging, math, os, random, secrets, time, uuid
 from time import time as clock
 log = logging.getLogger("desk")
 GENERATOR = random.Random(1)
+IDS, last = itertools.count(), 0
+def next_id():
+    global last
+    last += 1
+    return last
+@dataclass
+class Order:
+    id: int = field(default_factory=lambda: next(IDS))
+    count = 0
 def stamp():
     return time.time()
 def countdown(n):
@@ -86,7 +96,8 @@ class Desk(Base, version=2):
 
 def calls_in(cls: type[Any]) -> list[str]:
     versions = versions_of(cls)
-    return list(dict.fromkeys(finding.text for finding in find_calls(versions[max(versions)])))
+    newest = versions[max(versions)]
+    return list(dict.fromkeys(finding.text for finding in find_calls(newest) + find_query_writes(newest)))
 
 
 def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
@@ -99,6 +110,8 @@ def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
         ("self._keep(uuid.uuid4())", "calls uuid.uuid4()"),
         ("self._keep(clock())", "Use self.raft.now"),
         ("self._keep(stamp())", "calls time.time()"),
+        ("self._keep(stamp())", "Do that in the command, and pass the value"),
+        ("self._keep(clock())", "Use self.raft.now instead. To deploy"),
         ("self._keep(datetime.now().isoformat())", "calls datetime.now()"),
         ("self._keep(time.strftime('%Y'))", "calls time.strftime()"),
         ("self._keep(random.choice(key))", "Use self.raft.random"),
@@ -125,6 +138,11 @@ def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
         ("self._keep(math.log(random.random()))", "calls random.random()"),
         ("if self.raft.version >= 2:\n    self._keep(uuid4())", "calls uuid.uuid4()"),
         ("self._keep(uuid4())  # raftify: ignore[row]", "calls uuid.uuid4()"),
+        ("self._keep(next_id())", "uses the counter last, which is not part of the state"),
+        ("self._keep(Order())", "omits Order.id, whose default factory uses the counter IDS"),
+        ("Order.count += 1\nself._keep(Order.count)", "uses the counter Order.count"),
+        ("self._keep(random.choices(key, k=4))", "[self.raft.random.choice(options) for _ in range(k)]"),
+        ("self._keep(random.gauss(0, 1))", "self.raft.random has no gauss()"),
     ],
 )
 def test_a_reachable_call_gets_one_warning(load: Load, body: str, expected: str) -> None:
@@ -156,6 +174,12 @@ def test_a_reachable_call_gets_one_warning(load: Load, body: str, expected: str)
         "if self.raft.version >= 2:\n    return\nself._keep(uuid4())",
         "self._keep(uuid4())  # raftify: ignore[call]",
         "self._keep(uuid4())  # raftify: ignore",
+        "global last\nlast += 1\nif last % 100 == 0:\n    log.info('%s calls', last)",
+        "global last\nlast += 1\nself._keep(last)\nlast -= 1",
+        "Order.count += 1",
+        "log.info('call %s', next(IDS))",
+        "ids = itertools.count()\nself._keep(next(ids))",
+        "order = Order(1)\norder.id += 1\nself._keep(order.id)",
     ],
 )
 def test_a_deterministic_command_gets_no_warning(load: Load, body: str) -> None:
@@ -175,6 +199,38 @@ def test_a_warning_names_the_line_and_how_to_silence_it(load: Load) -> None:
     (warning,) = calls_in(cls)
     assert warning.startswith(f"{file}:{line}: Desk.run calls uuid.uuid4()")
     assert "`# raftify: ignore[call]`" in warning
+
+
+@pytest.mark.parametrize(("value", "hash_seed", "count"), [("key", "", 1), ("key", "7", 0), ("len(key)", "", 0)])
+def test_a_hash_gets_a_warning_if_it_differs_between_processes(
+    load: Load, monkeypatch: pytest.MonkeyPatch, value: str, hash_seed: str, count: int
+) -> None:
+    monkeypatch.setenv("PYTHONHASHSEED", hash_seed)
+    assert len(calls_in(desk(load, f"self._keep(hash({value}))"))) == count
+
+
+@pytest.mark.parametrize(
+    "fallback",
+    [
+        "self.id = self.id or str(uuid4())",
+        "if self.id is None: self.id = str(uuid4())",
+        "self.id = str(uuid4()) if not self.id else self.id",
+    ],
+)
+def test_a_fallback_gets_a_warning_only_where_the_field_may_be_missing(load: Load, fallback: str) -> None:
+    program = f"""
+@dataclass
+class Job:
+    id: str | None = None
+    def __post_init__(self):
+        {fallback}
+class Jobs(Replicated):
+    @command
+    def add(self, required: str, optional: str | None) -> None:
+        Job(ARGUMENTS)
+"""
+    for arguments, count in {"required": 0, "id=required": 0, "": 1, "None": 1, "optional": 1}.items():
+        assert len(calls_in(load(program, {"ARGUMENTS": arguments}).Jobs)) == count, arguments
 
 
 def test_a_default_factory_can_be_silenced_at_its_field(load: Load) -> None:
@@ -317,6 +373,31 @@ async def test_a_comment_on_a_field_silences_its_warning(load: Load) -> None:
     comments = {"#waiting": "# raftify: ignore[shared]", "#rows": "# raftify: ignore[row]"}
     replica = depot(load, "self.waiting.append(self.parcels[1])\nself.rows[1].weight += 1", comments)
     assert await warnings_after_runs(replica) == []
+
+
+@pytest.mark.parametrize(
+    ("body", "count"),
+    [
+        ("parcel = self.parcels.get(number)\nif parcel:\n    parcel.weight += 1", 1),
+        ("if parcel := self.parcels.get(number):\n    parcel.labels.append('seen')", 1),
+        ("for _, parcel in list(self.parcels.items()):\n    parcel.weight = 0", 1),
+        ("self.parcels[1].labels[:] = []", 1),
+        ("del self.parcels[number]", 1),
+        ("self.shelves['a'].parcels.sort()", 1),
+        ("self.waiting.sort()  # raftify: ignore[query]", 0),
+        ("waiting = list(self.waiting)\nwaiting.sort()", 0),
+        ("waiting = self.waiting[:]\nwaiting.pop()", 0),
+        ("parcel = self.parcels[1]\nparcel = copy.copy(parcel)\nparcel.weight = 0", 0),
+        ("for parcel in copy.deepcopy(self.waiting):\n    parcel.weight = 0", 0),
+        ("row = self.rows[1]\nrow.weight += 1\nself.lists[1].sort()", 0),
+        ("self.parcels[1].cached = 1", 0),
+    ],
+)
+def test_a_query_gets_a_warning_if_it_changes_the_state(load: Load, body: str, count: int) -> None:
+    replica = depot(load, body, {"@command\n    def run": "@query\n    def run"})
+    warnings = calls_in(type(replica.state))
+    assert len(warnings) == count
+    assert all("Depot.run is a query, but this line changes the state" in warning for warning in warnings)
 
 
 def test_only_the_first_runs_that_use_rows_are_watched(load: Load) -> None:
