@@ -3,8 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use super::Core;
-use crate::prepare::departures::Departure;
-use crate::requests::pending::Source;
+use crate::requests::pending::{Departure, Source};
 use crate::types::budget::Account;
 use crate::types::cluster::NodeId;
 use crate::types::member_report::DepartureReport;

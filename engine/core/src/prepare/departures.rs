@@ -12,6 +12,7 @@ use super::PrepareStep;
 use crate::admission::Caller;
 use crate::clock::Micros;
 use crate::local::Local;
+use crate::requests::pending::Departure;
 use crate::types::entry_context::Origin;
 use crate::types::entry_kind::number_of;
 use crate::types::error::{Error, ErrorCode};
@@ -23,17 +24,6 @@ const MAX_WORK_ALONE_US: Micros = 3_000_000;
 const MAX_WORK_SHARED_US: Micros = 750_000;
 /// The longest wait of a detached command for a transaction, whatever its deadline.
 const MAX_WAIT_US: Micros = 30_000_000;
-
-/// How the caller of a command has gone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Departure {
-    Cancelled,
-    /// The connection of its client has ended.
-    Disconnected,
-    SessionClosed,
-    /// The process of the member that forwarded it has ended.
-    MemberEnded,
-}
 
 impl Departure {
     /// Whether this is a step of an orderly close: a client cancels its calls, closes its session, and disconnects.

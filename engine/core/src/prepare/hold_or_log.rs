@@ -5,18 +5,7 @@ use crate::admission::{Candidate, Decision};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-
-/// The proposals of one forward, or the unsent ones of this node.
-pub(crate) struct NewProposals<Sizes, Commands> {
-    pub count: u64,
-    /// At least the sum of `sizes`.
-    pub bytes: u64,
-    pub sizes: Sizes,
-    pub commands: Commands,
-    pub has_retry: bool,
-    /// Whether one belongs to a group of a member's own application.
-    pub has_member_group: bool,
-}
+use crate::requests::propose::NewProposals;
 
 /// The end of the leader's log.
 #[derive(Clone, Copy)]

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::held::{Held, Waiter};
-use super::hold_or_log::{HoldReason, LogEnd, NewProposals};
+use super::hold_or_log::{HoldReason, LogEnd};
 use super::turns::is_exempt;
 use super::unlogged::Answer;
 use super::{has_larger_queue, has_prepare_format, PrepareStep};
@@ -20,7 +20,7 @@ use crate::peers::table::PeerTable;
 use crate::requests::forward::{check_forwarded_size, forwarded_candidate};
 use crate::requests::operation::ProposalPayload;
 use crate::requests::pending::Source;
-use crate::requests::propose::max_pending_with_reserve;
+use crate::requests::propose::{max_pending_with_reserve, NewProposals};
 use crate::requests::Requests;
 use crate::types::budget::{fits_light_reserve, limit_for};
 use crate::types::cluster::NodeId;

@@ -68,6 +68,17 @@ impl Source {
     }
 }
 
+/// How the caller of a command has gone (S39, admission).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    Cancelled,
+    /// The connection of its client has ended.
+    Disconnected,
+    SessionClosed,
+    /// The process of the member that forwarded it has ended.
+    MemberEnded,
+}
+
 #[derive(Debug)]
 pub(crate) struct Pending {
     pub token: Token,

@@ -13,12 +13,23 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::log_time::LogTime;
 use crate::peers::table::PeerTable;
-use crate::prepare::hold_or_log::NewProposals;
 use crate::types::budget::{fits_light_reserve, light_reserve, limit_for};
 use crate::types::entry::Entry;
 use crate::types::entry_context::note_session;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::{Token, FIRST_INTERNAL_TOKEN};
+
+/// The proposals of one forward, or the unsent ones of this node.
+pub(crate) struct NewProposals<Sizes, Commands> {
+    pub count: u64,
+    /// At least the sum of `sizes`.
+    pub bytes: u64,
+    pub sizes: Sizes,
+    pub commands: Commands,
+    pub has_retry: bool,
+    /// Whether one belongs to a group of a member's own application.
+    pub has_member_group: bool,
+}
 
 pub(super) fn overloaded(what: String) -> Result<()> {
     Err(Error::not_done(ErrorCode::Overloaded, format!("{what}; try again later")))
