@@ -85,18 +85,6 @@ impl World {
         Some((token, command))
     }
 
-    /// Gives up these calls at a node, where the connections of `closed` have ended.
-    pub fn forget_calls(&mut self, id: u64, closed: &[Account], tokens: &[Token]) {
-        let Some(at) = self.place(id) else { return };
-        // A result that is on its way must not be taken for a stray one.
-        self.poll(at);
-        let gone = tokens.iter().copied().filter(|token| self.clients.pending.remove(token).is_some()).collect();
-        if let Some(life) = self.life(at) {
-            life.core.forget_clients(closed, &gone);
-        }
-        self.wake(at);
-    }
-
     /// Changes a setting of a running node, as its application would.
     pub fn change_setting(&mut self, id: u64, name: &str, value: &str) {
         let life = self.place(id).and_then(|at| self.life(at)).expect("a running node");

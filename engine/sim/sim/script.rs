@@ -1,5 +1,6 @@
 //! Functions for named scenarios: a quiet cluster, and one thing that goes wrong.
 
+use raftify_core::types::budget::Account;
 use raftify_core::types::request::Reply;
 use raftify_core::Error;
 
@@ -62,6 +63,18 @@ impl World {
                 assert_eq!(error.code, raftify_core::ErrorCode::ApplyFailed, "{error}");
             }
         }
+    }
+
+    /// Gives up these calls at a node, where the connections of `closed` have ended.
+    pub fn forget_calls(&mut self, id: u64, closed: &[Account], tokens: &[u64]) {
+        let Some(at) = self.place(id) else { return };
+        // A result that is on its way must not be taken for a stray one.
+        self.poll(at);
+        let gone = tokens.iter().copied().filter(|token| self.clients.pending.remove(token).is_some()).collect();
+        if let Some(life) = self.life(at) {
+            life.core.forget_clients(closed, &gone);
+        }
+        self.wake(at);
     }
 
     pub fn cut_off(&mut self, id: u64) {

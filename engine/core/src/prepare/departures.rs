@@ -25,16 +25,14 @@ const MAX_WORK_SHARED_US: Micros = 750_000;
 /// The longest wait of a detached command for a transaction, whatever its deadline.
 const MAX_WAIT_US: Micros = 30_000_000;
 
-impl Departure {
-    /// Whether this is a step of an orderly close: a client cancels its calls, closes its session, and disconnects.
-    fn may_be_close(self, local: &Local, command: &Held) -> bool {
-        match self {
-            // A state machine that judges every command, such as SQL, never runs a cancelled one.
-            Departure::Cancelled => command.source.is_client() && local.config.prepare != PrepareMode::Always,
-            Departure::Disconnected => command.place.is_none(),
-            Departure::SessionClosed => true,
-            Departure::MemberEnded => false,
-        }
+/// Whether this is a step of an orderly close: a client cancels its calls, closes its session, and disconnects.
+fn may_be_close(local: &Local, command: &Held, departure: Departure) -> bool {
+    match departure {
+        // A state machine that judges every command, such as SQL, never runs a cancelled one.
+        Departure::Cancelled => command.source.is_client() && local.config.prepare != PrepareMode::Always,
+        Departure::Disconnected => command.place.is_none(),
+        Departure::SessionClosed => true,
+        Departure::MemberEnded => false,
     }
 }
 
@@ -87,7 +85,7 @@ impl PrepareStep {
         }
 
         let is_closing = self.attached_commands(caller).all(|(ticket, command)| {
-            departures.get(&ticket).is_some_and(|departure| departure.may_be_close(local, command))
+            departures.get(&ticket).is_some_and(|departure| may_be_close(local, command, *departure))
         });
         if is_closing && self.has_room_for_all(local, caller) {
             let deadline = local.now.saturating_add(MAX_WAIT_US);
