@@ -53,8 +53,8 @@ def _notices(status: Status, overview: Overview | None, now: float, *, is_sql: b
     notices = [(f"{text}; for details, run raftify_cli status", True) for text, found in problems.items() if found]
     if is_sql or status.store_alarm:
         notices.append((status.store_alarm or status.store_notice or "", bool(status.store_alarm)))
-    elif status.store_notice:  # its text has the paths of source files
-        notices.append(("this node has warnings about its class; for details, run raftify_cli status", False))
+    elif status.store_notice:  # its text may have the paths of source files
+        notices.append(("this node has warnings about its store; for details, run raftify_cli status", False))
     notices += [(str(member), False) for member in status.slow_members]
     if status.switch_blocker:  # its text has paths and names from the schema
         notices.append(("this node is not ready for the switch to pages; for details, run raftify_cli status", False))
