@@ -25,10 +25,22 @@ from ..definition.upgrades import has_upgrade
 from ..timed import Timed
 from ..versions.sources import source_of
 from .counters import drawn_counter, increased_counters
-from .fallbacks import field_test, passed_fields
+from .fallbacks import Arguments, Parameters, Values
 from .findings import Check, Finding
-from .logged_values import logged_nodes
-from .names import UNKNOWN, Attributes, Bound, Instance, Scope, bind, class_of, is_a
+from .logged_values import LoggedValues
+from .names import (
+    UNKNOWN,
+    Attributes,
+    Bound,
+    Instance,
+    Scope,
+    bind,
+    class_of,
+    identity_of,
+    is_a,
+    names_its_receiver,
+    unbind,
+)
 from .silencing import is_field_silenced, is_line_silenced
 from .sources import Source, Sources, generator_seeded_by, salted_hash
 
@@ -45,6 +57,9 @@ _COMPARISONS: Final[dict[type, Callable[[int, int], bool]]] = {
     ast.Eq: operator.eq,
     ast.NotEq: operator.ne,
 }
+#: Each level of calls takes a dozen frames of the stack, or more. Deeper functions are read afterwards.
+_MAX_DEPTH: Final = 25
+_UNKNOWN_ARGUMENTS: Final = Arguments()
 
 
 class _Call(NamedTuple):
@@ -55,6 +70,15 @@ class _Call(NamedTuple):
     field: str = ""
     #: Whether the call is in a method of a `Replicated` class.
     has_context: bool = True
+
+
+@dataclasses.dataclass(frozen=True)
+class _Postponed:
+    """Stands for the calls of a function that was too deep to read."""
+
+    key: object
+    seeded: frozenset[random.Random]
+    follow: Callable[[], list[_Call | _Postponed]] = dataclasses.field(compare=False)
 
 
 def find_calls(interface: Interface) -> list[Finding]:
@@ -100,7 +124,7 @@ def _finding(entry_point: str, call: _Call) -> Finding:
 
 
 class _Search:
-    """Follows functions and classes, and reads each function once."""
+    """Follows functions and classes, and reads each function once for each way in which it is called."""
 
     def __init__(self, interface: Interface) -> None:
         owners = [(cls, layout) for _, cls, layout in interface.owners()]
@@ -113,41 +137,65 @@ class _Search:
 
         self.version = interface.version
         self.sources = Sources()
+        self.logged_values = LoggedValues(self.attributes, self._tree_of)
         #: The generators that the current entry point has seeded so far.
         self.seeded: set[random.Random] = set()
         #: The calls that a function reaches, and the generators that are seeded afterwards.
-        self._results: dict[object, tuple[list[_Call], set[random.Random]]] = {}
+        self._results: dict[object, tuple[list[_Call | _Postponed], set[random.Random]]] = {}
+        self._parameters_of = functools.cache(Parameters)
+        self._depth = 0
         self._trees: dict[str, dict[types.CodeType, ast.FunctionDef | ast.Lambda]] = {}
 
     def calls_from(self, entry_point: Any) -> list[_Call]:
         self.seeded = set()
-        return self.follow(entry_point, is_result_logged=False)
+        pending = self.follow(entry_point, is_result_logged=False)[::-1]
+        seen: dict[_Call | _Postponed, None] = {}
+        while pending:
+            if (one := pending.pop()) not in seen:
+                seen[one] = None
+                if isinstance(one, _Postponed):
+                    self.seeded = set(one.seeded)
+                    pending += reversed(one.follow())
+        return [one for one in seen if isinstance(one, _Call)]
 
-    def follow(self, target: Any, *, is_result_logged: bool, passed: frozenset[str] = frozenset()) -> list[_Call]:
-        """Returns the calls that a function reaches, or nothing if `target` is not a function of the application.
-        For a `__post_init__`, `passed` names the fields that have a value.
-        """
-        receiver = UNKNOWN
-        if is_a(target, Bound):
-            target, receiver = target.function, target.receiver
-        elif is_a(target, types.MethodType):
-            target, receiver = target.__func__, target.__self__
+    def follow(
+        self, target: Any, arguments: Arguments = _UNKNOWN_ARGUMENTS, *, is_result_logged: bool
+    ) -> list[_Call | _Postponed]:
+        """Returns the calls that a function reaches, or nothing if `target` is not a function of the application."""
+        function, receiver = unbind(target)
+        calls = self._read(function, receiver, arguments, is_result_logged=is_result_logged)
 
-        tree = self._tree_of(target)
-        if tree is None:
-            wrapped = _wrapped_by(target)
-            return [] if wrapped is None else self.follow(Bound(wrapped, receiver), is_result_logged=is_result_logged)
+        # A decorator's wrapper usually calls its function with `*args`, which hides the receiver and the arguments.
+        if (wrapped := _wrapped_by(function)) is None:
+            return calls
+        if is_a(function, functools.partial):
+            arguments = Arguments(
+                (*(one is not None for one in function.args), *arguments.positional),
+                (*((name, one is not None) for name, one in function.keywords.items()), *arguments.keywords),
+            )
+        return calls + self.follow(Bound(wrapped, receiver), arguments, is_result_logged=is_result_logged)
 
-        receiver_id = id(receiver.annotation if is_a(receiver, Instance) else receiver)
-        key = target, receiver_id, is_result_logged, frozenset(self.seeded), passed
+    def _read(
+        self, function: Any, receiver: Any, arguments: Arguments, *, is_result_logged: bool
+    ) -> list[_Call | _Postponed]:
+        if (tree := self._tree_of(function)) is None:
+            return []
+
+        values = self._parameters_of(tree).values_for(arguments, is_bound=receiver is not UNKNOWN)
+        key = function, identity_of(receiver), is_result_logged, frozenset(self.seeded), values
         if key not in self._results:
+            if self._depth >= _MAX_DEPTH:
+                follow = functools.partial(self._read, function, receiver, arguments, is_result_logged=is_result_logged)
+                return [_Postponed(key, frozenset(self.seeded), follow)]
+
             self._results[key] = [], set()  # for a function that calls itself
-            calls = _FunctionReader(
-                self, target, tree, receiver, is_result_logged=is_result_logged, passed=passed
-            ).read()
-            # A decorator's wrapper usually calls its function with `*args`, which hides the receiver.
-            if (wrapped := _wrapped_by(target)) is not None:
-                calls += self.follow(Bound(wrapped, receiver), is_result_logged=is_result_logged)
+            self._depth += 1
+            try:
+                calls = _FunctionReader(
+                    self, function, tree, receiver, values, is_result_logged=is_result_logged
+                ).read()
+            finally:
+                self._depth -= 1
             self._results[key] = list(dict.fromkeys(calls)), set(self.seeded)
 
         calls, seeded = self._results[key]
@@ -185,9 +233,9 @@ class _FunctionReader(ast.NodeVisitor):
         function: types.FunctionType,
         tree: ast.FunctionDef | ast.Lambda,
         receiver: Any,
+        values: Values,
         *,
         is_result_logged: bool,
-        passed: frozenset[str],
     ) -> None:
         self._search = search
         self._file = function.__code__.co_filename
@@ -195,23 +243,21 @@ class _FunctionReader(ast.NodeVisitor):
         self._function = function
         self._receiver = receiver
         self._is_result_logged = is_result_logged
-        self._passed = passed
-        self._scope = self._new_scope()
+        self._values = values
+        self._scope = Scope(function, receiver, search.attributes)
+        self._scope.declare_parameters(tree.args, receiver)
         self._counters = increased_counters(tree, self._scope)
-        self._calls: list[_Call] = []
-
-    def _new_scope(self) -> Scope:
-        scope = Scope(self._function, self._receiver, self._search.attributes)
-        scope.declare_parameters(self._tree.args, self._receiver)
-        return scope
+        self._calls: list[_Call | _Postponed] = []
 
     @functools.cached_property
     def _logged(self) -> set[ast.AST]:
         """Most functions reach no source, and never need this."""
-        return logged_nodes(self._tree, self._new_scope(), is_result_logged=self._is_result_logged)
+        target = Bound(self._function, self._receiver)
+        return self._search.logged_values.nodes_of(target, is_result_logged=self._is_result_logged)
 
-    def read(self) -> list[_Call]:
-        self._visit_body(self._tree)
+    def read(self) -> list[_Call | _Postponed]:
+        with suppress(RecursionError):  # an expression is nested too deeply, so report what was reached
+            self._visit_body(self._tree)
         return self._calls
 
     # ---- statements --------------------------------------------------------------------------------------------------
@@ -244,21 +290,24 @@ class _FunctionReader(ast.NodeVisitor):
                 comparators=[ast.Constant(value=int(number))],
             ) if context == RESERVED_ATTRIBUTE and type(comparison) in _COMPARISONS:
                 return _COMPARISONS[type(comparison)](self._search.version, number)
-        return field_test(test, self._passed)
+        return self._values.result_of(test)
 
     def visit_BoolOp(self, node: ast.BoolOp) -> None:
         for value in node.values:
             self.visit(value)
-            if field_test(value, self._passed) is isinstance(node.op, ast.Or):
+            if self._values.result_of(value) is isinstance(node.op, ast.Or):
                 return
 
     def visit_If(self, node: ast.If) -> None:
         self.visit(node.test)
         is_taken = self._version_test(node.test)
-        if is_taken is not False:
-            self._visit_block(node.body)
-        if is_taken is not True:
-            self._visit_block(node.orelse)
+        before, outcomes = self._values, []
+        for result, block in ((True, node.body), (False, node.orelse)):
+            if is_taken in (None, result):
+                self._values = before.assuming(node.test, result)
+                if not self._visit_block(block):
+                    outcomes.append(self._values)
+        self._values = functools.reduce(Values.merged_with, outcomes) if outcomes else before
 
     def visit_IfExp(self, node: ast.IfExp) -> None:
         is_taken = self._version_test(node.test)
@@ -278,10 +327,12 @@ class _FunctionReader(ast.NodeVisitor):
 
     def _visit_assignment(self, targets: list[ast.expr], value: ast.expr) -> None:
         self.visit(value)
-        resolved = self._scope.resolve(value)
+        resolved = self._scope.resolve(self._values.chosen(value))
         for target in targets:
             self.visit(target)
             self._scope.assign(target, resolved)
+            if isinstance(target, ast.Name):
+                self._values = self._values.after_assigning(target.id, value)
 
     def visit_For(self, node: ast.For) -> None:
         self._enter_loop(node)
@@ -306,10 +357,11 @@ class _FunctionReader(ast.NodeVisitor):
     visit_SetComp = visit_GeneratorExp = visit_DictComp = visit_ListComp
 
     def visit_FunctionDef(self, node: ast.FunctionDef | ast.Lambda) -> None:
-        outer = dict(self._scope.variables)
+        outer = dict(self._scope.variables), self._values
         self._scope.declare_parameters(node.args)
+        self._values = self._values.inside(node.args)
         self._visit_body(node)
-        self._scope.variables = outer
+        self._scope.variables, self._values = outer
 
     visit_Lambda = visit_FunctionDef
 
@@ -331,15 +383,25 @@ class _FunctionReader(ast.NodeVisitor):
 
     visit_Attribute = visit_Name
 
-    def _follow(self, target: Any, node: ast.expr, passed: frozenset[str] = frozenset()) -> None:
-        calls = self._search.follow(target, is_result_logged=False, passed=passed)
+    def _follow(self, target: Any, node: ast.expr, arguments: Arguments = _UNKNOWN_ARGUMENTS) -> None:
+        if target is _wrapped_by(self._function):  # the search follows it, with the wrapper's arguments
+            return
+        calls = self._search.follow(target, arguments, is_result_logged=False)
         if calls and node in self._logged:
-            calls = self._search.follow(target, is_result_logged=True, passed=passed)
+            calls = self._search.follow(target, arguments, is_result_logged=True)
         self._calls += calls
 
     def visit_Call(self, node: ast.Call) -> None:
-        self.generic_visit(node)
+        if not isinstance(node.func, ast.Name):
+            self.visit(node.func.value if isinstance(node.func, ast.Attribute) else node.func)
+        for argument in (*node.args, *node.keywords):
+            self.visit(argument)
+
         function = self._scope.resolve(node.func)
+        arguments = self._values.arguments_of(node, self._scope)
+        if names_its_receiver(node, function, self._scope):
+            arguments = arguments._replace(positional=arguments.positional[1:])
+        self._follow(function, node, arguments)
 
         generator = generator_seeded_by(function)
         if generator is not None and (node.args or node.keywords):
@@ -351,7 +413,7 @@ class _FunctionReader(ast.NodeVisitor):
         if source is not None:
             self._report(node, source)
         elif is_a(function, type):
-            self._visit_construction(function, node)
+            self._visit_construction(function, node, arguments)
 
     def _source_of(self, function: Any, args: list[ast.expr], keywords: list[ast.keyword]) -> Source | None:
         """Returns None if this call of the function is deterministic."""
@@ -377,11 +439,8 @@ class _FunctionReader(ast.NodeVisitor):
             has_context = issubclass(class_of(self._receiver), Replicated)
             self._calls.append(_Call(f"{self._file}:{node.lineno}", source, field, has_context))
 
-    def _visit_construction(self, cls: type[Any], node: ast.Call) -> None:
-        for name, passed in (
-            ("__init__", frozenset[str]()),
-            ("__post_init__", passed_fields(cls, node, self._tree.args)),
-        ):
+    def _visit_construction(self, cls: type[Any], node: ast.Call, arguments: Arguments) -> None:
+        for name, passed in (("__init__", arguments), ("__post_init__", arguments.as_fields_of(cls))):
             self._follow(bind(self._search.attributes.of_class(cls, name), cls, Instance(cls)), node, passed)
 
         for name, factory in _omitted_factories(cls, node):
@@ -393,7 +452,8 @@ class _FunctionReader(ast.NodeVisitor):
         if (source := self._source_of(factory, [], [])) is not None:
             return [source]
         if not is_a(factory, type):
-            return [call.source for call in self._search.follow(factory, is_result_logged=False)]
+            calls = self._search.follow(factory, is_result_logged=False)
+            return [call.source for call in calls if isinstance(call, _Call)]
 
         inner = _omitted_factories(factory, ast.Call(ast.Name(factory.__name__), [], []))
         return [source for _, one in inner for source in self._sources_of_factory(one)]

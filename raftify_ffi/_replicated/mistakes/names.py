@@ -136,6 +136,25 @@ def bind(attribute: Any, cls: type[Any], receiver: Any) -> Any:
     return attribute
 
 
+def unbind(target: Any) -> tuple[Any, Any]:
+    """Returns the function behind a method, and its receiver. Anything else has the receiver `UNKNOWN`."""
+    if is_a(target, Bound):
+        return target.function, target.receiver
+    if is_a(target, types.MethodType):
+        return target.__func__, target.__self__
+    return target, UNKNOWN
+
+
+def identity_of(receiver: Any) -> int:
+    return id(receiver.annotation if is_a(receiver, Instance) else receiver)
+
+
+def names_its_receiver(call: ast.Call, target: Any, scope: Scope) -> bool:
+    """Recognises a call such as `Base.method(self)`, where `target` is what the callee resolves to."""
+    is_method = is_a(unbind(target)[1], Instance)
+    return is_method and isinstance(call.func, ast.Attribute) and is_a(scope.resolve(call.func.value), type)
+
+
 class Scope:
     """The names of one function. A variable refers to whatever the source has last assigned to it."""
 

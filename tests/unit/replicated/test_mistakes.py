@@ -233,6 +233,131 @@ class Jobs(Replicated):
         assert len(calls_in(load(program, {"ARGUMENTS": arguments}).Jobs)) == count, arguments
 
 
+HELPERS = """
+import functools, logging, random, time
+log = logging.getLogger("jobs")
+def traced(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args, **kwargs)
+    return wrapper
+def touch(now=None):
+    FALLBACK
+def forward(now):
+    return touch(now)
+def note(text, *values, **fields):
+    "Logs a line."
+    if not text:
+        return
+    line = f"{text} {values}"
+    log.info(line, extra=fields)
+class Stopwatch:
+    def __init__(self):
+        self.start = time.monotonic()
+class Jobs(Replicated):
+    value: float
+    @traced
+    def _touch(self, now: float | None = None):
+        return touch(now=now)
+    def _choose(self, items):
+        return items[0] if items else random.random()
+    def _round(self, exact=False):
+        return 1 if exact else random.random()
+    def _stub(self, at):
+        raise NotImplementedError
+    def _note(self, at):
+        note("at", at)
+    def _finish(self, value, start):
+        self.value = value
+        note("took", time.time() - start)
+    def _since(self, start):
+        return time.time() - start
+    def _keep(self, value):
+        note("keeping", value)
+        self.value = value
+    @command
+    def run(self, key: str, optional: float | None = None) -> None:
+        BODY
+"""
+
+
+def helper_warnings(load: Load, body: str, fallback: str = "return now or time.time()") -> list[str]:
+    edits = {"BODY": body.replace("\n", "\n        "), "FALLBACK": fallback.replace("\n", "\n    ")}
+    return calls_in(load(HELPERS, edits).Jobs)
+
+
+@pytest.mark.parametrize(
+    "fallback",
+    [
+        "if now is None:\n    now = time.time()\nreturn now",
+        "now = now or time.time()\nreturn now",
+        "if now is not None:\n    return now\nreturn time.time()",
+        "return time.time() if now is None else now",
+        "rng = now or random\nreturn rng.random()",
+        "rng = random if now is None else now\nreturn rng.random()",
+    ],
+)
+def test_a_helpers_fallback_gets_a_warning_only_if_a_call_needs_it(load: Load, fallback: str) -> None:
+    for body, count in {"touch(self.raft.now)": 0, "touch()": 1, "touch(None)": 1, "touch(optional)": 1}.items():
+        assert len(helper_warnings(load, body, fallback)) == count, body
+
+
+@pytest.mark.parametrize(
+    ("body", "count"),
+    [
+        ("self._touch(self.raft.now)", 0),
+        ("self._touch()", 1),
+        ("Jobs._touch(self, self.raft.now)", 0),
+        ("Jobs._touch(self)", 1),
+        ("forward(self.raft.now)", 0),
+        ("forward(None)", 1),
+        ("touch(self.raft.now)\ntouch()", 1),
+        ("touch(optional or self.raft.now)", 0),
+        ("if optional is None:\n    optional = self.raft.now\ntouch(optional)", 0),
+        ("if optional is None:\n    return\ntouch(optional)", 0),
+        ("now = None\nif key:\n    now = self.raft.now\ntouch(now)", 1),
+        ("self.value = optional or time.time()", 1),
+        ("self._choose(key)", 1),
+        ("self._round(key.isdigit())", 1),
+    ],
+)
+def test_a_missing_argument_is_followed_through_calls(load: Load, body: str, count: int) -> None:
+    assert len(helper_warnings(load, body)) == count
+
+
+@pytest.mark.parametrize(
+    ("body", "count"),
+    [
+        ("note('at', time.time(), at=time.time())", 0),
+        ("self._note(time.time())", 0),
+        ("start = time.time()\nself._finish(1, start)", 0),
+        ("start = time.time()\nif time.time() - start > 1:\n    self._note(key)", 0),
+        ("start = time.time()\nseconds = self._since(start)\nnote('took', seconds)", 0),
+        ("watch = Stopwatch()\nnote('took', time.monotonic() - watch.start)", 0),
+        ("self.value = Stopwatch().start", 1),
+        ("self._finish(time.time(), 1)", 1),
+        ("self._finish(start=1, value=time.time())", 1),
+        ("self._keep(time.time())", 1),
+        ("self._stub(time.time())", 1),
+        ("note('kept', self._keep(time.time()))", 1),
+        ("if time.time() > 1:\n    self._keep(1)", 1),
+        ("now = time.time()\nself._note(now)\nself.value = now", 1),
+    ],
+)
+def test_a_value_that_a_helper_only_logs_gets_no_warning(load: Load, body: str, count: int) -> None:
+    assert len(helper_warnings(load, body)) == count
+
+
+def test_a_deep_call_graph_is_read_to_its_end(load: Load) -> None:
+    chain = "".join(f"def level{number}():\n    return level{number + 1}()\n" for number in range(300))
+    edit = {"def stamp():": f"{chain}def level300():\n    return time.time()\ndef stamp():"}
+
+    deep, shallow = calls_in(desk(load, "self._keep(level0())\nself._keep(uuid4())", edit))
+    assert "calls time.time()" in deep
+    assert "calls uuid.uuid4()" in shallow
+    assert calls_in(desk(load, "log.info(level0())", edit)) == []
+
+
 def test_a_default_factory_can_be_silenced_at_its_field(load: Load) -> None:
     assert calls_in(desk(load, "self.tickets[key] = Ticket()", {"#id": "# raftify: ignore[call]"})) == []
 
