@@ -73,7 +73,7 @@ class Node:
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[Node]:
     pauses = Pauses()
-    async with opened(tmp_path / "data.db", max_pool_memory=POOL, on_connect=pauses.define) as db:
+    async with opened(tmp_path / "data.db", max_pool_memory=POOL, idle_timeout=TIMEOUT, on_connect=pauses.define) as db:
         await db.run("CREATE TABLE t (v)")
         yield Node(db, pauses)
 
