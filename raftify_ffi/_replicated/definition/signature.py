@@ -260,7 +260,7 @@ class Signature:
             return self._answer(value, state)
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             # A command's text is its outcome, so it must not change.
-            subject = f"{self.where} is a query whose" if RUNNING.asks else f"{self.where} was applied, but its"
+            subject = f"{self.where} is a query, and its" if RUNNING.asks else f"{self.where} was applied, but its"
             text = f"{subject} return value ({type(value).__name__}) does not match its return annotation: {error}"
             raise blame(self.where, TypeError(text)) from None
 

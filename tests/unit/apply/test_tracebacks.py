@@ -93,7 +93,7 @@ async def test_a_wrong_result_names_its_method_and_only_a_command_was_applied(
             error = await fail(caller.call(Shop.take))
             assert error.committed and error.text.startswith("Shop.take was applied, but its return value (NoneType)")
             error = await fail(caller.call(Shop.peek))
-            assert not error.committed and error.text.startswith("Shop.peek is a query whose return value (NoneType)")
+            assert not error.committed and error.text.startswith("Shop.peek is a query, and its return value")
 
     take, peek = tracebacks(caplog)
     assert "(in Shop.take)" in take.getMessage() and "(in Shop.peek)" in peek.getMessage()
