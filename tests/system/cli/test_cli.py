@@ -168,6 +168,7 @@ def test_a_proposal_is_answered_with_what_apply_returned(node: Node) -> None:
     assert answer(node.cli("propose", node.addr, "--file", "command")) == {"result": "stored c"}
 
 
+@pytest.mark.prints_traceback("a command raised JSONDecodeError", "a command raised UnicodeDecodeError")
 def test_a_command_that_apply_refuses_is_a_rejection(node: Node) -> None:
     said = failure(node.cli("propose", node.addr, "--data", "no json"), ExitCode.REJECTED)
     assert "apply raised" in said and "JSONDecodeError" in said
