@@ -171,7 +171,9 @@ class Shutdown:
         if limits_snapshot and limit is not None:
             snapshot_limit = min(snapshot_limit, limit)
 
-        is_serving = node.is_open and node.applier is not None and self._stop.phase < Phase.CLOSING_ENGINE
+        # The leader may count on a node as soon as it listens, even if `run()` has not returned yet.
+        is_listening = node.applier is not None and node.applier.has_started
+        is_serving = is_listening and self._stop.phase < Phase.CLOSING_ENGINE
         if self._host.machine is None or snapshot_limit <= 0 or not is_serving:
             self.begin_close(limit)
         elif not self._stop.has_begun:

@@ -87,7 +87,7 @@ class Startup:
         """Waits up to `request_timeout` for the node to close, so that a caller that retries finds the directory free."""
         self.was_aborted = True
         if not self._node.ended.is_set():
-            self._shutdown.begin_close(0)
+            self._shutdown.close_gracefully(0)
             with contextlib.suppress(asyncio.TimeoutError):  # the disk is slow, and closing continues in the background
                 await self._node.ended.wait(self._node.request_timeout)
 

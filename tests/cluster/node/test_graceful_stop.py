@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
-from raftify_ffi import Closed, Replicated, command
+from raftify_ffi import Closed, Config, Raft, Replicated, command
+from raftify_ffi._node.store_host import StoreHost
+from support.harness.profile import free_addrs
 from support.polling import TIMEOUT, until
 
 
@@ -33,6 +35,28 @@ async def test_a_node_warns_if_no_majority_has_confirmed_its_last_command(raft_c
         await call
     assert "stopping without a snapshot of the whole log" in caplog.text
     assert "no majority has confirmed its log" in caplog.text
+
+
+async def test_a_start_that_is_cancelled_once_the_node_listens_ends_with_a_final_snapshot(tmp_path, monkeypatch):
+    (addr,) = free_addrs(1)
+
+    def build(snapshot_timeout):
+        config = Config(log_dir=str(tmp_path), shutdown_snapshot_timeout=snapshot_timeout, request_timeout=TIMEOUT)
+        return Raft.build(1, addr, Counter(), config, {1: addr})
+
+    async with build(snapshot_timeout=0) as raft:
+        await raft.call(Counter.add)
+        index = raft.status.applied_index
+
+    on_listening = StoreHost.on_listening
+    with monkeypatch.context() as patch:
+        patch.setattr(StoreHost, "on_listening", lambda host: (on_listening(host), starting.cancel()))
+        starting = asyncio.ensure_future(build(snapshot_timeout=TIMEOUT).run())
+        with pytest.raises(asyncio.CancelledError):
+            await starting
+
+    async with build(snapshot_timeout=0) as raft:
+        assert raft.status.snapshot_index >= index
 
 
 def release(version):
