@@ -61,7 +61,7 @@ async def temporary_backup(log: ClusterLog, covered_us: int) -> AsyncIterator[Ba
     with ExitStack() as stack:
         with scratch_directory() as directory:
             path = os.path.join(directory, "base")
-            await log.client.backup(path)
+            await log.backup(path)
             found = await in_thread(lambda: check(path))
             file = stack.enter_context(open(path, "rb"))  # noqa: ASYNC230
 

@@ -10,7 +10,7 @@ from typing import Literal
 from .._calls.caller import caller_of
 from .._client.client import RaftServiceClient
 from .._client.client_caller import ClientCaller
-from .._errors import ClusterMismatch, HistoryLost, InvalidArgument
+from .._errors import ClusterMismatch, HistoryLost, InvalidArgument, NotLeader, Overloaded, SnapshotFailed
 from .._ffi.chunks import Chunk, read_chunks
 from .._ffi.client import NativeClient
 from .._model.tls import TlsConfig
@@ -34,18 +34,18 @@ class ClusterLog:
     def __init__(self, addrs: Sequence[str], tls: TlsConfig | None) -> None:
         self._tls = tls
         #: The client for the log and the base backups. It is replaced only if the cluster is.
-        self.client = RaftServiceClient.connect(*addrs, tls=tls)
+        self._client = RaftServiceClient.connect(*addrs, tls=tls)
         #: Whether the member that answered last is known to have the log that is being archived.
         self.is_same_log = False
 
     async def read(self, first_index: int) -> Chunk:
         """Like `read_log`. A new stream resets `is_same_log`."""
         try:
-            chunk = await read_log(self.client, first_index)
+            chunk = await read_log(self._client, first_index)
         except ClusterMismatch:
             # A client stays with one cluster, and a restored one may have replaced it.
-            old = self.client
-            self.client = RaftServiceClient.connect(*caller_of(old).known_addrs(), tls=self._tls)
+            old = self._client
+            self._client = self._client_of_all_members()
             await _close(old)
             raise
         self.is_same_log &= not chunk.is_from_new_stream
@@ -70,8 +70,23 @@ class ClusterLog:
         self.is_same_log = True
         return "same"
 
+    async def backup(self, path: str) -> None:
+        """Writes a backup from any member that provides one."""
+        try:
+            await self._client.backup(path)
+        except (NotLeader, Overloaded, SnapshotFailed):
+            # While the members' states differ, a client takes backups only from the addresses that it was given.
+            client = self._client_of_all_members()
+            try:
+                await client.backup(path)
+            finally:
+                await _close(client)
+
     async def close(self) -> None:
-        await _close(self.client)
+        await _close(self._client)
+
+    def _client_of_all_members(self) -> RaftServiceClient:
+        return RaftServiceClient.connect(*caller_of(self._client).known_addrs(), tls=self._tls)
 
 
 async def _close(client: RaftServiceClient) -> None:

@@ -168,6 +168,19 @@ impl Progress {
         lock(&self.last).clone()
     }
 
+    /// Records that the node at `addr` was removed. If the client can reach other members, the deadline reports their
+    /// outage instead, which callers such as watches outlast.
+    pub(super) fn note_removed(&self, cluster: &Cluster, addr: &str, request: &Request, mut error: Error) {
+        if cluster.has_other_member(addr, request) && cluster.has_other_entrance(addr) {
+            let text = format!(
+                "the node at {addr} was removed, and no remaining member has replied; check that they are running, or \
+                 pass the address of a current member"
+            );
+            error = Error::not_done(ErrorCode::NoLeader, text);
+        }
+        *lock(&self.last) = Some(error);
+    }
+
     /// Returns whether an earlier attempt executed the request.
     pub(super) fn earlier(&self) -> Committed {
         lock(&self.earlier).unwrap_or(Committed::No)
@@ -276,7 +289,10 @@ async fn until_final(
                 }
                 error
             }
-            Err(error) if error.code == ErrorCode::Removed => return Err(removed_before_reply(&addr, &error)),
+            Err(error) if error.code == ErrorCode::Removed => {
+                progress.attempt_failed(&error);
+                return Err(removed_before_reply(cluster, &addr, &call.request(deadline, progress), error).await);
+            }
             result => return result,
         };
         progress.attempt_failed(&error);
@@ -317,14 +333,7 @@ async fn until_final(
             // The reply from an unusable node is more informative than a failed connection to another, so keep it
             // as the last error.
             ErrorCode::ConnectionFailed if !gone.is_empty() => {}
-            // At the deadline, this is an outage of the other members, which callers such as watches outlast.
-            ErrorCode::Removed if cluster.has_other_member(&addr, &call.request(deadline, progress)) => {
-                let text = format!(
-                    "the node at {addr} was removed, and no remaining member has replied; check that they are running, \
-                     or pass the address of a current member"
-                );
-                *lock(&progress.last) = Some(Error::not_done(ErrorCode::NoLeader, text));
-            }
+            ErrorCode::Removed => progress.note_removed(cluster, &addr, &call.request(deadline, progress), error),
             _ => {
                 if !call.needs_other_node(&error) {
                     gone.clear();
@@ -374,7 +383,7 @@ async fn has_alternative(
     finish_search(cluster, addr, request).await;
     let has_moved = !gone.contains(&cluster.pick());
     // A removed node proves that the cluster had other members. Another cluster in its place usually means a restore.
-    has_moved || (error.code == ErrorCode::Removed && cluster.has_other_member(addr, request))
+    has_moved || (error.code == ErrorCode::Removed && cluster.may_find_member(addr, request))
 }
 
 /// Returns why to look among all members after this error, and not only at the next configured address.
@@ -387,8 +396,15 @@ fn reason_to_search(error: &Error) -> Option<Reason> {
     }
 }
 
-/// Returns the error for a request that cannot be retried. The node's own would tell the caller to join again.
-fn removed_before_reply(addr: &str, error: &Error) -> Error {
+/// Returns the error for a request that cannot be retried. That is `Removed` only if later calls have nowhere to go.
+async fn removed_before_reply(cluster: &Cluster, addr: &str, request: &Request, error: Error) -> Error {
+    if !cluster.has_other_entrance(addr) {
+        finish_search(cluster, addr, request).await;
+    }
+    if !cluster.has_other_entrance(addr) {
+        return error;
+    }
+
     let (code, outcome) = match error.committed {
         Committed::Yes => (ErrorCode::ResultLost, "was applied"),
         _ => (ErrorCode::ConnectionFailed, "may still be applied"),

@@ -5,21 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
 use super::deadlines::timed_out;
-use super::prober::any_member;
+use super::prober::{any_member, find_member, probe};
 use super::silence::gone_silent;
+use super::timing::{MAX_REDIALS, PROBE_TIMEOUT};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, SnapshotInfo, Timeout};
 use crate::snapshots::BackupFile;
 use crate::sys::locks::lock;
 use crate::transport::rpc::backup::{fetch, NoBackup};
 use crate::transport::rpc::log_stream::LogStream;
-
-/// How often a transfer connects again to addresses that lead both to a member and to another node.
-const MAX_REDIALS: u32 = 8;
 
 /// A request that has a connection of its own.
 pub(super) enum Transfer {
@@ -84,17 +82,51 @@ impl Sources {
         addrs
     }
 
-    async fn next(&mut self, cluster: &Cluster) -> Option<String> {
+    /// Returns a member that replies promptly, or else another address that `may_work`.
+    async fn next(&mut self, cluster: &Cluster, may_work: impl Fn(&String) -> bool) -> Option<String> {
         let preferred = self.untried(cluster).into_iter().next()?;
         let found = any_member(cluster, preferred, &self.tried).await;
         self.has_member = found.is_some();
         let addr = match found {
             Some(found) => found.addr,
             // A node that has not joined a cluster would wait a long time for a leader, so it is asked last.
-            None => self.untried(cluster).into_iter().min_by_key(|addr| cluster.is_outsider(addr))?,
+            None => self.untried(cluster).into_iter().filter(may_work).min_by_key(|addr| cluster.is_outsider(addr))?,
         };
         self.tried.push(addr.clone());
         Some(addr)
+    }
+
+    /// Returns the first configured address that may lead to a member. A node that is only slow keeps its turn, because
+    /// the caller may want that node's state.
+    async fn next_configured(&mut self, cluster: &Cluster) -> Option<String> {
+        let untried: Vec<_> = cluster.members.configured.iter().filter(|addr| !self.tried.contains(addr)).collect();
+        for addr in untried {
+            self.has_member = match timeout(PROBE_TIMEOUT, probe(cluster, addr)).await {
+                Ok(Ok(finding)) if finding.is_member() => true,
+                Err(_elapsed) if !cluster.health(addr, |health| health.was_down()) => false,
+                _ => continue,
+            };
+            self.tried.push(addr.clone());
+            return Some(addr.clone());
+        }
+        None
+    }
+
+    async fn next_for_backup(&mut self, cluster: &Cluster) -> Option<String> {
+        if let Some(addr) = self.next_configured(cluster).await {
+            return Some(addr);
+        }
+        if self.has_tried_differing_state(cluster).await {
+            return None;
+        }
+        // Addresses that this client can never reach would only delay the error, or hide it.
+        self.next(cluster, |addr| cluster.members.configured.contains(addr) || cluster.reaches_discovered()).await
+    }
+
+    /// Whether a configured node that was tried reports that the states differ, so that no other can stand in for it.
+    async fn has_tried_differing_state(&self, cluster: &Cluster) -> bool {
+        let tried = self.tried.iter().filter(|addr| cluster.members.configured.contains(addr)).cloned().collect();
+        find_member(cluster, tried, |_, finding| finding.reports_different_states()).await.is_some()
     }
 
     /// Gives the last address another turn if a member is there, but the transfer's connection has reached another
@@ -118,7 +150,7 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Opti
         let file =
             begun.map_err(|_| Error::not_done(ErrorCode::Internal, "the thread that writes the file failed"))??;
 
-        let Some(addr) = sources.next(cluster).await else { break };
+        let Some(addr) = sources.next_for_backup(cluster).await else { break };
         let addr = addr.as_str();
         // Giving up on the last member that replies could only make the backup fail.
         let is_last = sources.has_member && sources.untried(cluster).is_empty();
@@ -166,7 +198,7 @@ async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result<Reply> {
     }
 
     let mut errors = Vec::new();
-    while let Some(addr) = sources.next(cluster).await {
+    while let Some(addr) = sources.next(cluster, |_| true).await {
         let read = async {
             let channel = cluster.connect_apart(&addr).await?;
             let opened = LogStream::open(&cluster.client, &addr, channel, gone_silent(cluster, &addr)).await;
@@ -182,6 +214,9 @@ async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result<Reply> {
         // That member may have the entries, so it is too early to report a gap.
         ErrorCode::Overloaded => 0,
         ErrorCode::HistoryLost => 1,
+        ErrorCode::InvalidArgument => 2,
+        // A node of the old cluster may still run after a restore, and would report that it has no leader.
+        ErrorCode::ClusterMismatch => 3,
         _ => rank(error),
     }))
 }
@@ -189,9 +224,9 @@ async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result<Reply> {
 /// Prefers a member's error to a connection failure. A removed node's error counts only if no member is left.
 fn rank(error: &Error) -> u8 {
     match error.code {
-        ErrorCode::Removed => 4,
-        ErrorCode::ConnectionFailed => 3,
-        _ => 2,
+        ErrorCode::Removed => 6,
+        ErrorCode::ConnectionFailed => 5,
+        _ => 4,
     }
 }
 

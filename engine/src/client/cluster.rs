@@ -14,7 +14,7 @@ use super::diagnosis::{Announced, Standing};
 use super::members::Members;
 use super::node::{dialling, unreachable_node, Health, Node};
 use super::pacer::Pacer;
-use super::timing::{Timing, DIAL_TIMEOUTS};
+use super::timing::{Timing, DIAL_TIMEOUTS, MAX_REDIALS};
 use crate::address;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{late_for_window, Request};
@@ -159,6 +159,26 @@ impl Cluster {
         self.others(addr, request).iter().any(is_member)
     }
 
+    /// Whether this client has ever connected to an address that it has discovered. Behind NAT or a port forward, it
+    /// never can.
+    pub(super) fn reaches_discovered(&self) -> bool {
+        let is_discovered = |addr: &String| !self.members.configured.contains(addr);
+        lock(&self.nodes).iter().any(|(addr, node)| is_discovered(addr) && lock(&node.health).was_reached)
+    }
+
+    /// Whether this client has a way into the cluster besides `addr`, so that waiting for the other members can help.
+    pub(super) fn has_other_entrance(&self, addr: &str) -> bool {
+        let is_usable = |other: &String| other != addr && !self.health(other, |it| it.has_left());
+        self.members.configured.iter().any(is_usable) || self.reaches_discovered()
+    }
+
+    /// Whether to keep looking for a member after the node at `addr` was removed. If that is the only address that this
+    /// client can reach, it gets a few more connections, because it may be a load balancer.
+    pub(super) fn may_find_member(&self, addr: &str, request: &Request) -> bool {
+        let may_be_balancer = self.health(addr, |health| health.redials) < MAX_REDIALS;
+        self.has_other_member(addr, request) && (may_be_balancer || self.has_other_entrance(addr))
+    }
+
     /// Whether the node at `addr` has said that it was removed, or has not joined.
     pub(super) fn is_outsider(&self, addr: &str) -> bool {
         matches!(self.health(addr, |health| health.standing), Standing::Unjoined | Standing::Removed)
@@ -245,6 +265,7 @@ impl Cluster {
     pub(super) fn served(&self, addr: &str, request: &Request) {
         self.health(addr, |health| {
             health.stuck = None;
+            health.redials = 0;
             if needs_machine(request) {
                 health.served_at = Some(Instant::now());
             }

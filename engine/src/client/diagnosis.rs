@@ -64,6 +64,13 @@ impl Finding {
         self.standing() == Standing::Member
     }
 
+    /// Whether the node knows that the members' states differ.
+    pub(super) fn reports_different_states(&self) -> bool {
+        let Some(status) = &self.status else { return false };
+        let has_alarm = status.verification.as_ref().is_some_and(|found| !found.differences.is_empty());
+        has_alarm || status.canary.is_some()
+    }
+
     /// Returns the address of the node's leader.
     pub(super) fn leader(&self) -> Option<&str> {
         let status = self.status.as_ref()?;

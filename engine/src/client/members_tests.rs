@@ -122,7 +122,11 @@ fn a_removed_node_is_an_error_only_if_no_member_is_left() {
 
         announce(&first, &[&second.addr, &dead().await], true);
         let mut asker = Asker::of(&[&first.addr], options());
-        // On a busy machine, the deadline may pass before the first reply.
+        // On a busy machine, a deadline may pass before the client has reached the second node, or before any reply.
+        lock(&second.asked).clear();
+        while lock(&second.asked).is_empty() {
+            let _ = asker.ask(Request::Read, soon()).await;
+        }
         loop {
             let error = asker.ask(Request::Read, soon()).await.unwrap_err();
             assert!(error.retryable(), "{error}");
@@ -147,6 +151,18 @@ fn s15_only_a_change_of_members_is_resent_after_its_node_was_removed() {
             let error = asker().ask(propose(), LONG).await.unwrap_err();
             assert_eq!((error.code, error.committed), (code, committed), "{error}");
             assert_eq!(asked(&member, &propose()), 0);
+        }
+    });
+}
+
+#[test]
+fn a_client_that_can_reach_only_a_removed_node_is_told_so() {
+    in_runtime(async {
+        for committed in [Committed::No, Committed::Unknown] {
+            let removed = removed_node(committed).await;
+            announce(&removed, &[&dead().await], true);
+            let error = Asker::of(&[&removed.addr], options()).ask(propose(), Timeout::None).await.unwrap_err();
+            assert_eq!((error.code, error.committed), (ErrorCode::Removed, committed), "{error}");
         }
     });
 }

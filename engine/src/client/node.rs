@@ -22,10 +22,14 @@ use crate::transport::Unreachable;
 pub(super) struct Health {
     /// The time and cause of the last failed connection attempt. All requests that waited for it share the result.
     failed: Option<(Instant, Unreachable)>,
+    /// Whether any connection attempt has succeeded.
+    pub(super) was_reached: bool,
     /// What the latest connection has shown. The next one may reach another node at the same address.
     pub(super) standing: Standing,
     /// When the client last dropped a connection because it led to no member.
     redialled_at: Option<Instant>,
+    /// How many such connections it has dropped in a row.
+    pub(super) redials: u32,
     /// When the node last failed to reply to a request.
     pub(super) stuck: Option<Instant>,
     /// Whether it has announced that its state machine is paused (S30, snapshot pauses).
@@ -53,6 +57,11 @@ impl Health {
     /// abandoning a slow node for one that is down.
     pub(super) fn is_down(&self) -> bool {
         self.failed.as_ref().is_some_and(|(since, _)| since.elapsed() < AVOID_PERIOD)
+    }
+
+    /// Whether the last connection attempt failed, however long ago.
+    pub(super) fn was_down(&self) -> bool {
+        self.failed.is_some()
     }
 
     /// Whether the node was removed, or another cluster has taken its address.
@@ -104,6 +113,7 @@ impl Node {
             return false;
         }
         health.redialled_at = Some(Instant::now());
+        health.redials = health.redials.saturating_add(1);
         true
     }
 
@@ -134,7 +144,9 @@ impl Node {
         match made {
             Ok(made) => {
                 *channel = Some((number, made.clone()));
-                lock(&self.health).failed = None;
+                let mut health = lock(&self.health);
+                health.failed = None;
+                health.was_reached = true;
                 Ok((number, made))
             }
             Err(why) => {

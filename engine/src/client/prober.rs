@@ -48,6 +48,9 @@ async fn send_probe(cluster: &Cluster, addr: &str) -> ProbeResult {
     cluster.health(addr, |health| {
         health.standing = finding.standing();
         health.round_trip = Some(health.round_trip.unwrap_or(took).min(took));
+        if finding.is_member() {
+            health.redials = 0;
+        }
     });
     Ok(Arc::new(finding))
 }

@@ -15,7 +15,7 @@ use super::prober::any_member;
 use super::search::outage;
 use super::session::Session;
 use super::session_window::{CommandSlot, WINDOW};
-use super::timing::{RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
+use super::timing::{REDIAL_INTERVAL, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Attempt, Group, InSession, Reply, Request, Token};
 use crate::transport::connection::jitter::jitter;
@@ -148,11 +148,15 @@ async fn member_status(cluster: &Arc<Cluster>, deadline: Option<Instant>, progre
             return Ok(found.finding.reply.clone());
         }
         // The usual attempts wait for a slow node, or report why none replies.
-        match attempts(cluster, &ClientCall::CountsEachTime(&Request::Status), deadline, progress, None).await {
-            Err(error) if was_removed(&error) && cluster.has_other_member("", &Request::Read) => {}
+        let result = attempts(cluster, &ClientCall::CountsEachTime(&Request::Status), deadline, progress, None).await;
+        let addr = cluster.pick();
+        match result {
+            Err(error) if was_removed(&error) && cluster.may_find_member(&addr, &Request::Read) => {
+                progress.note_removed(cluster, &addr, &Request::Read, error);
+            }
             result => return result,
         }
-        sleep(jitter(RETRY_BACKOFF_MAX)).await;
+        sleep(REDIAL_INTERVAL).await;
     }
 }
 

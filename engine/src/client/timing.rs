@@ -46,6 +46,8 @@ pub(super) const CONTACT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 pub(super) const CONTACT_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The minimum interval between replacements of a connection that leads to no member.
 pub(super) const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
+/// How many new connections to an address may miss the members, before it no longer counts as a load balancer.
+pub(super) const MAX_REDIALS: u32 = 8;
 /// How long to keep opening a session after the last waiting command has given up. Otherwise a
 /// series of commands with short deadlines would each start over.
 pub(super) const SESSION_OPEN_GRACE: Duration = Duration::from_secs(2);

@@ -16,6 +16,7 @@ from raftify_ffi._ffi.offline import rebuild
 from support.archive.archiver import archived, archiving, commands_in, reasons, write
 from support.archive.archiver import catalog as catalog
 from support.archive.archiver import destination as destination
+from support.client.machines import machines
 from support.harness import SLOW_ELECTIONS, quick_config
 from support.infrastructure.s3_server import S3Server
 from support.polling import TIMEOUT, until
@@ -147,6 +148,25 @@ async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(
     with pytest.raises(WrongDirectory, match="archive of another cluster"):
         await Archiver(list(other.addrs.values()), destination).run()
     assert catalog.periods() == periods
+
+
+@pytest.mark.deep
+async def test_the_archiver_follows_a_restore_while_an_old_node_still_runs(destination, catalog, tmp_path):
+    async with machines(tmp_path, lambda _: KeyValue(), 2) as cluster:
+        lost = cluster.members[0]
+        addr = lost.addr
+        async with archiving([addr], destination) as archiver:
+            await archived(archiver, lost)
+            await lost.backup(tmp_path / "backup")
+            await lost.close()
+
+            rebuild(tmp_path / "backup", tmp_path / "restored", {1: addr})
+            async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path / "restored")) as raft:
+                await raft.wait_for(leader=True, timeout=TIMEOUT)
+                await archived(archiver, raft)
+                written = await write(raft, "new")
+                await archived(archiver, raft)
+    assert commands_in(catalog) == written
 
 
 @pytest.mark.deep

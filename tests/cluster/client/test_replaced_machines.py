@@ -12,13 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from raftify_ffi import NoLeader, Raft, RaftServiceClient, Removed, Role, dbapi, kit
+from raftify_ffi import NoLeader, Raft, RaftError, RaftServiceClient, Removed, Role, dbapi, kit
 from raftify_ffi._archive.catalog import Catalog
 from raftify_ffi._archive.directory import Directory
 from raftify_ffi._calls.caller import caller_of
 from raftify_ffi._util.cancel_scope import cancel_all
 from support.archive.archiver import archived, archiving, reasons
 from support.client.machines import Fate, Machines, machines
+from support.faults.slow_link import slow_link
 from support.harness import free_addrs, quick_config, url_of
 from support.plugins.deadlines import times_out
 from support.polling import TIMEOUT, until
@@ -230,9 +231,9 @@ async def test_questions_about_the_cluster_go_past_a_removed_node(tmp_path: Path
 
 
 @asynccontextmanager
-async def balancer(*nodes: Raft[KeyValue]) -> AsyncIterator[str]:
-    """Forwards each connection to the next of the addresses at which the nodes listen."""
-    targets, tasks = itertools.cycle([node.addr.split(":") for node in nodes]), []
+async def balancer(*addrs: str) -> AsyncIterator[str]:
+    """Forwards each connection to the next of these addresses."""
+    targets, tasks = itertools.cycle([addr.split(":") for addr in addrs]), []
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError):
@@ -263,7 +264,7 @@ async def test_a_client_behind_a_balancer_leaves_a_node_that_has_not_joined(tmp_
         config = quick_config(tmp_path)
         async with (
             Raft.build(2, free_addrs(1)[0], KeyValue(), config) as unjoined,
-            balancer(unjoined, cluster.members[0]) as addr,
+            balancer(unjoined.addr, cluster.members[0].addr) as addr,
             RaftServiceClient.connect(url_of([addr])) as client,
         ):
             if call == "propose":
@@ -272,3 +273,53 @@ async def test_a_client_behind_a_balancer_leaves_a_node_that_has_not_joined(tmp_
                 assert (await client.status()).role is Role.LEADER
             else:
                 assert (await client.backup(tmp_path / "backup")).size > 0
+
+
+@asynccontextmanager
+async def behind_nat(directory: Path) -> AsyncIterator[tuple[str, str]]:
+    """Yields the addresses of a removed node and of the only member. Clients cannot reach the one that it announces."""
+    async with machines(directory, shared_state, 2) as cluster:
+        removed = await cluster.remove_oldest("keeps running")
+        await until(lambda: removed.status.role is Role.REMOVED)
+
+        (member,), (forwarded,) = cluster.members, free_addrs(1)
+        node_id, announced = member.node_id, member.addr
+        await member.close()
+        async with Raft.build(node_id, announced, kit.SharedState(), quick_config(directory, listen_addr=forwarded)):
+            yield removed.addr, forwarded
+
+
+async def test_a_client_that_can_reach_only_a_removed_node_raises_removed(tmp_path: Path) -> None:
+    async with behind_nat(tmp_path) as (removed, _), connect(removed) as client, kit.connect(removed) as shared:
+        watch = shared.dict("values").watch("key")
+        calls = anext(watch), client.reserve_id(), client.backup(tmp_path / "backup"), caller_of(client).member_status()
+        errors = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), TIMEOUT)
+        assert [type(error) for error in errors] == [Removed] * len(calls)
+
+
+@pytest.mark.deep
+async def test_a_client_that_can_reach_only_a_balancer_leaves_a_removed_node(tmp_path: Path) -> None:
+    async with (
+        behind_nat(tmp_path) as (removed, member),
+        balancer(removed, removed, member) as addr,
+        kit.connect(url_of([addr])) as shared,
+    ):
+        assert await shared.counter("visits").add(1) == 1
+
+
+@pytest.mark.deep
+async def test_a_backup_comes_from_the_given_node_even_if_that_is_slow_to_reply(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "raftify")
+    async with machines(tmp_path, key_value, 2) as cluster:
+        given = next(member for member in cluster.members if member.status.role is Role.FOLLOWER)
+        # The statuses use up the limit of the client's first connection. The backup has a new one.
+        async with slow_link(given.addr) as link, connect(link.addr) as client:
+            while not link.stalled.is_set():
+                with suppress(RaftError):
+                    await client.status(timeout=1)
+            await client.backup(tmp_path / "backup")
+
+        sent = await until(lambda: [record for record in caplog.records if "sent a backup" in record.getMessage()])
+        assert [vars(record)["node_id"] for record in sent] == [given.node_id]

@@ -12,8 +12,10 @@ from typing import Any
 import pytest
 
 from raftify_ffi import MembershipError, NotLeader, RaftServiceClient
+from raftify_ffi._archive.directory import Directory
 from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._replicated.releases.state_hashes import StateHashes
+from support.archive.archiver import archived, archiving
 from support.harness import LoopCluster
 from support.polling import TIMEOUT, until
 from support.replicated.releases import Load
@@ -227,18 +229,34 @@ async def test_a_repair_heals_a_canary_without_a_restart(tmp_path: Path, load: L
 
 
 @pytest.mark.deep
-async def test_the_cli_explains_a_canary_and_can_keep_its_state(
+async def test_only_a_caller_that_accepts_other_members_gets_a_backup_in_place_of_a_canary(
     tmp_path: Path, load: Load, caplog: pytest.LogCaptureFixture
 ) -> None:
+    def senders() -> list[int]:
+        return [vars(record)["node_id"] for record in caplog.records if "sent a backup" in record.getMessage()]
+
     caplog.set_level("INFO", "raftify")
     async with started(load, tmp_path) as cluster:
         await cluster.upgrade(load(PROGRAM, HIDDEN))
         await cluster.transfer(cluster[2])
         await cluster.bill_until_held_back()
         async with RaftServiceClient.connect(cluster.addrs[1]) as client:
-            await client.backup(tmp_path / "backup")
-        (sent,) = await until(lambda: [record for record in caplog.records if "sent a backup" in record.getMessage()])
-        assert vars(sent)["node_id"] in (2, 3), "a canary must not provide a backup"
+            with pytest.raises(NotLeader, match="state is invalid"):
+                await client.backup(tmp_path / "backup")
+
+        await cluster[1].raft.backup(tmp_path / "backup")
+        async with archiving([cluster.addrs[1]], Directory(tmp_path / "archive")) as archiver:
+            await archived(archiver, cluster[2].raft)
+        await until(lambda: len(senders()) >= 2)
+        assert 1 not in senders()
+
+
+@pytest.mark.deep
+async def test_the_cli_explains_a_canary_and_can_keep_its_state(tmp_path: Path, load: Load) -> None:
+    async with started(load, tmp_path) as cluster:
+        await cluster.upgrade(load(PROGRAM, HIDDEN))
+        await cluster.transfer(cluster[2])
+        await cluster.bill_until_held_back()
 
         cli = partial(asyncio.to_thread, raftify_cli, tmp_path)
         verified = await cli("verify", cluster.addrs[2], f"--timeout={TIMEOUT}")
