@@ -1,20 +1,25 @@
-"""Visits a bounded number of the objects in a state. Of a large container, it visits the oldest and the newest items."""
+"""Visits a bounded number of the objects in a state. Of a large container, it visits the oldest and the newest items.
+
+It handles all the objects at one place together, such as the `labels` of every parcel, because commands wait meanwhile.
+"""
 
 from __future__ import annotations
 
 import enum
 import functools
+from collections import deque
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from typing import Any, Final, NamedTuple
 
 from ..codec.compare import field_names
 from ..context import attributes_of
 from ..definition.replicated import Replicated, layout_of
 
-_MAX_VISITS: Final = 12_000
-_MAX_ITEMS_PER_END: Final = 500
-_MAX_DEPTH: Final = 32
+_MAX_OBJECTS: Final = 12_000
+_MAX_OBJECTS_PER_PLACE: Final = 1_000
+#: A field's share of the objects suffices for this many full places.
+_PLACES_PER_FIELD: Final = 4
 _MUTABLE_CONTAINERS: Final = (dict, list, set, bytearray)
 _LIBRARY: Final = __name__.partition(".")[0]
 
@@ -29,70 +34,89 @@ class Place(NamedTuple):
     is_below_hook: bool = False
 
 
+class Group(NamedTuple):
+    """Objects of one class at one place."""
+
+    place: Place
+    cls: type[Any]
+    #: As with `os.walk`, you can remove objects from this list to skip what they contain.
+    objects: list[Any]
+
+
+def groups_in_state(state: Any) -> Iterator[Group]:
+    """Yields the objects in the application's fields that are mutable, or may contain mutable ones.
+
+    Each field of the root class gets an equal share of them.
+    """
+    cls: Any = type(state)
+    fields = list(_fields_of(cls, [state], cls.__name__))
+    for place, values in fields:
+        share = _MAX_OBJECTS // len(fields)
+        width = min(_MAX_OBJECTS_PER_PLACE, max(2, share // _PLACES_PER_FIELD))
+        yield from _walk(place, values, share, width)
+
+
 def objects_in_state(state: Any) -> Iterator[tuple[Place, Any]]:
-    """Yields the values in the application's fields. Each field of the root class gets an equal share of the visits."""
-    fields = list(_fields_of(state, type(state).__name__))
-    for place, value in fields:
-        yield from islice(_walk(place, value), _MAX_VISITS // len(fields))
+    return ((group.place, value) for group in groups_in_state(state) for value in group.objects)
 
 
 def objects_within(values: Iterable[Any]) -> Iterator[Any]:
-    """Yields these values, and what they contain."""
-    walks = (_walk(Place("", object, ""), value) for value in values)
-    return (value for _, value in islice(chain.from_iterable(walks), _MAX_VISITS))
-
-
-def is_mutable(value: Any) -> bool:
-    """Returns whether the object itself can change, whatever it contains."""
-    cls: Any = type(value)
-    return _is_mutable_class(cls)
+    """Yields these objects, and those that they contain."""
+    groups = _walk(Place("", object, ""), list(values), _MAX_OBJECTS, _MAX_OBJECTS)
+    return chain.from_iterable(group.objects for group in groups)
 
 
 @functools.lru_cache(maxsize=256)
-def _is_mutable_class(cls: Any) -> bool:
+def is_mutable(cls: Any) -> bool:
+    """Returns whether the class's objects themselves can change, whatever they contain."""
     if issubclass(cls, (*_MUTABLE_CONTAINERS, Replicated)):
         return True
     options = getattr(cls, "__struct_config__", None) or getattr(cls, "__dataclass_params__", None)
     return options is not None and not options.frozen and not issubclass(cls, enum.Enum)
 
 
-def _walk(place: Place, value: Any) -> Iterator[tuple[Place, Any]]:
-    stack: list[Iterator[tuple[Place, Any]]] = [iter([(place, value)])]
-    while stack:
-        found = next(stack[-1], None)
-        if found is None:
-            stack.pop()
-        else:
-            yield found
-            if len(stack) < _MAX_DEPTH:
-                stack.append(_children(*found))
+def _walk(place: Place, values: list[Any], budget: int, width: int) -> Iterator[Group]:
+    """Ends after about `budget` objects, of which each place has at most `width`."""
+    pending = deque(_groups_of(place, values))
+    while pending and budget > 0:
+        group = pending.popleft()
+        budget -= len(group.objects)
+        yield group
+        for inner_place, inner_values in _children(group, width):
+            pending += _groups_of(inner_place, inner_values)
 
 
-def _children(place: Place, value: Any) -> Iterator[tuple[Place, Any]]:
-    if isinstance(value, (dict, list, tuple)):
-        inner = Place(f"{place.path}[…]", place.owner, place.field, place.is_below_hook)
-        for item in _from_both_ends(value.values() if isinstance(value, dict) else value):
-            yield inner, item
-    elif isinstance(value, Replicated):
-        yield from _fields_of(value, place.path)
+def _groups_of(place: Place, values: list[Any]) -> Iterator[Group]:
+    classes: Any = dict.fromkeys(map(type, values))
+    for cls in classes:
+        if is_mutable(cls) or issubclass(cls, tuple) or _record_fields(cls):
+            yield Group(place, cls, [value for value in values if type(value) is cls])
+
+
+def _children(group: Group, width: int) -> Iterator[tuple[Place, list[Any]]]:
+    place, objects = group.place, group.objects
+    cls: Any = group.cls
+    if issubclass(cls, (dict, list, tuple)):
+        containers: Iterable[Any] = map(dict.values, objects) if issubclass(cls, dict) else objects
+        items = chain.from_iterable(one if len(one) <= 2 else _from_both_ends(one) for one in containers)
+        yield place._replace(path=f"{place.path}[…]"), list(islice(items, width))
+    elif issubclass(cls, Replicated):
+        yield from _fields_of(cls, objects, place.path)
     else:
-        cls: Any = type(value)
+        is_below_hook = place.is_below_hook or hasattr(cls, "__post_init__")
         for name in _record_fields(cls):
-            is_below_hook = place.is_below_hook or hasattr(cls, "__post_init__")
-            yield Place(f"{place.path}.{name}", place.owner, place.field, is_below_hook), getattr(value, name, None)
+            inner = Place(f"{place.path}.{name}", place.owner, place.field, is_below_hook)
+            yield inner, list(map(getattr, objects, repeat(name), repeat(None)))
 
 
 def _from_both_ends(items: Any) -> Iterator[Any]:
-    alternating = chain.from_iterable(zip(items, reversed(items)))
-    return islice(alternating, min(len(items), 2 * _MAX_ITEMS_PER_END))
+    return islice(chain.from_iterable(zip(items, reversed(items))), len(items))
 
 
-def _fields_of(owner: Any, path: str) -> Iterator[tuple[Place, Any]]:
-    attributes = attributes_of(owner)
-    cls: Any = type(owner)
+def _fields_of(cls: Any, owners: list[Any], path: str) -> Iterator[tuple[Place, list[Any]]]:
+    attributes = list(map(attributes_of, owners))
     for name in _application_fields(cls):
-        if name in attributes:
-            yield Place(f"{path}.{name}", cls, name), attributes[name]
+        yield Place(f"{path}.{name}", cls, name), [one.get(name) for one in attributes]
 
 
 @functools.lru_cache(maxsize=256)

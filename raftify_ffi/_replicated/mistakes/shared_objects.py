@@ -4,42 +4,42 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from .findings import Check, Finding
-from .object_walk import Place, is_mutable, objects_in_state
+from .object_walk import Group, Place, groups_in_state, is_mutable
 from .silencing import is_field_silenced
-
-_VISITS_PER_STEP: Final = 256
 
 
 def find_shared_objects(state: Any) -> Iterator[list[Finding]]:
     """Yields what each short step has found. The state must not change meanwhile."""
-    first_places: dict[int, tuple[Place, Any]] = {}
-    checked_fields: set[tuple[object, ...]] = set()
-    #: The last object that was found again. Everything in it is shared too, and needs no warning of its own.
-    shared_path = None
-
+    first_places: dict[int, Place] = {}
+    visited = []  # these references keep the ids unique
     with suppress(Exception):  # the snapshot reports an invalid state
-        for count, (place, value) in enumerate(objects_in_state(state), 1):
-            if count % _VISITS_PER_STEP == 0:
+        for group in groups_in_state(state):
+            cls: Any = group.cls
+            if group.place.is_below_hook or not is_mutable(cls):  # the hook may share it again
                 yield []
-            if shared_path is not None and place.path.startswith((f"{shared_path}.", f"{shared_path}[")):
                 continue
 
-            shared_path = None
-            if place.is_below_hook or not is_mutable(value):  # the hook may share it again
-                continue
-            if id(value) not in first_places:
-                first_places[id(value)] = place, value  # the reference keeps the id unique
-                continue
+            visited.append(group)
+            earlier_places = _remove_known_objects(group, first_places)
+            yield [one for first in earlier_places for one in _findings(first, group.place, cls.__name__)]
 
-            shared_path = place.path
-            first, _ = first_places[id(value)]
-            fields = first.owner, first.field, place.owner, place.field
-            if fields not in checked_fields:
-                checked_fields.add(fields)
-                yield _findings(first, place, type(value).__name__)
+
+def _remove_known_objects(group: Group, first_places: dict[int, Place]) -> list[Place]:
+    """Returns where they were first found. What they contain is shared too, and needs no warning of its own."""
+    earlier_places = []
+    new_objects = []
+    for value in group.objects:
+        if (first := first_places.get(id(value))) is None:
+            first_places[id(value)] = group.place
+            new_objects.append(value)
+        else:
+            earlier_places.append(first)
+
+    group.objects[:] = new_objects
+    return list(dict.fromkeys(earlier_places))
 
 
 def _findings(first: Place, second: Place, type_name: str) -> list[Finding]:
