@@ -50,6 +50,7 @@ from ..snapshot.rows import Pacer, Reading, head_of, snapshot_of
 from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
+from ..versions.sources import release_sources
 from .activation import Activation
 from .bootstrap import Bootstrap
 from .checkpoints import checked_afterwards, with_checkpoints
@@ -159,6 +160,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.findings.add(find_calls(newest))
         self.findings.add(find_query_writes(newest))
         self.findings.add(find_suspended_handlers(newest))
+        release_sources()
 
     async def check_shared_objects(self) -> None:
         """Adds to `findings` the objects that are stored twice. No command may run meanwhile."""

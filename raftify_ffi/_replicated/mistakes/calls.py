@@ -8,7 +8,6 @@ from __future__ import annotations
 import ast
 import dataclasses
 import functools
-import operator
 import random
 import types
 from collections.abc import Callable, Iterator
@@ -18,7 +17,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ..._util.module_origins import is_application
-from ..context import RESERVED_ATTRIBUTE
 from ..definition.interface import ALARM_HANDLER, Interface
 from ..definition.replicated import Replicated
 from ..definition.upgrades import has_upgrade
@@ -40,26 +38,21 @@ from .names import (
     is_a,
     names_its_receiver,
     unbind,
+    wrapped_by,
 )
 from .silencing import is_field_silenced, is_line_silenced
 from .sources import Source, Sources, generator_seeded_by, salted_hash
+from .syntax import children_of, nodes_in
 
 _DEPLOYING: Final = (
     "To deploy that edit to an existing cluster, raise the class's version, mark each affected command with "
     "`@command(changed=<version>)`, and stop each node gracefully, so that it replays nothing. Then run "
     "`raftify_cli verify`, because the nodes may differ already"
 )
-_COMPARISONS: Final[dict[type, Callable[[int, int], bool]]] = {
-    ast.Lt: operator.lt,
-    ast.LtE: operator.le,
-    ast.Gt: operator.gt,
-    ast.GtE: operator.ge,
-    ast.Eq: operator.eq,
-    ast.NotEq: operator.ne,
-}
 #: Each level of calls takes a dozen frames of the stack, or more. Deeper functions are read afterwards.
 _MAX_DEPTH: Final = 25
 _UNKNOWN_ARGUMENTS: Final = Arguments()
+_FUNCTIONS: Final = (Bound, types.FunctionType, types.MethodType, functools.partial, functools._lru_cache_wrapper)
 
 
 class _Call(NamedTuple):
@@ -137,14 +130,16 @@ class _Search:
 
         self.version = interface.version
         self.sources = Sources()
-        self.logged_values = LoggedValues(self.attributes, self._tree_of)
+        self.nodes_in_function: Callable[[ast.AST], list[ast.AST]] = functools.cache(nodes_in)
+        self.logged_values = LoggedValues(self.attributes, self._packages, self._tree_of, self.nodes_in_function)
         #: The generators that the current entry point has seeded so far.
         self.seeded: set[random.Random] = set()
         #: The calls that a function reaches, and the generators that are seeded afterwards.
         self._results: dict[object, tuple[list[_Call | _Postponed], set[random.Random]]] = {}
-        self._parameters_of = functools.cache(Parameters)
+        self._parameters_of = functools.cache(lambda tree: Parameters(tree, self.nodes_in_function(tree)))
         self._depth = 0
         self._trees: dict[str, dict[types.CodeType, ast.FunctionDef | ast.Lambda]] = {}
+        self._function_trees = functools.cache(self._find_tree)
 
     def calls_from(self, entry_point: Any) -> list[_Call]:
         self.seeded = set()
@@ -166,7 +161,7 @@ class _Search:
         calls = self._read(function, receiver, arguments, is_result_logged=is_result_logged)
 
         # A decorator's wrapper usually calls its function with `*args`, which hides the receiver and the arguments.
-        if (wrapped := _wrapped_by(function)) is None:
+        if (wrapped := wrapped_by(function)) is None:
             return calls
         if is_a(function, functools.partial):
             arguments = Arguments(
@@ -181,7 +176,7 @@ class _Search:
         if (tree := self._tree_of(function)) is None:
             return []
 
-        values = self._parameters_of(tree).values_for(arguments, is_bound=receiver is not UNKNOWN)
+        values = self._parameters_of(tree).values_for(arguments, self.version, is_bound=receiver is not UNKNOWN)
         key = function, identity_of(receiver), is_result_logged, frozenset(self.seeded), values
         if key not in self._results:
             if self._depth >= _MAX_DEPTH:
@@ -203,8 +198,9 @@ class _Search:
         return calls
 
     def _tree_of(self, function: Any) -> ast.FunctionDef | ast.Lambda | None:
-        if not is_a(function, types.FunctionType):
-            return None
+        return self._function_trees(function) if is_a(function, types.FunctionType) else None
+
+    def _find_tree(self, function: types.FunctionType) -> ast.FunctionDef | ast.Lambda | None:
         names = function.__globals__
         if not is_application(names.get("__name__") or "", names.get("__file__"), self._packages):
             return None
@@ -214,14 +210,6 @@ class _Search:
             source = source_of(file, names)
             self._trees[file] = {} if source is None else source.functions
         return self._trees[file].get(function.__code__)
-
-
-def _wrapped_by(function: Any) -> Any:
-    if is_a(function, functools.partial):
-        return function.func
-    if is_a(function, (types.FunctionType, functools._lru_cache_wrapper)):
-        return vars(function).get("__wrapped__")
-    return None
 
 
 class _FunctionReader(ast.NodeVisitor):
@@ -241,24 +229,31 @@ class _FunctionReader(ast.NodeVisitor):
         self._file = function.__code__.co_filename
         self._tree = tree
         self._function = function
+        self._wrapped = wrapped_by(function)
         self._receiver = receiver
         self._is_result_logged = is_result_logged
         self._values = values
         self._scope = Scope(function, receiver, search.attributes)
         self._scope.declare_parameters(tree.args, receiver)
-        self._counters = increased_counters(tree, self._scope)
+        self._counters = increased_counters(search.nodes_in_function(tree), self._scope)
         self._calls: list[_Call | _Postponed] = []
 
-    @functools.cached_property
-    def _logged(self) -> set[ast.AST]:
+    def _is_logged(self, node: ast.AST) -> bool:
         """Most functions reach no source, and never need this."""
         target = Bound(self._function, self._receiver)
-        return self._search.logged_values.nodes_of(target, is_result_logged=self._is_result_logged)
+        return self._search.logged_values.is_logged(node, target, is_result_logged=self._is_result_logged)
 
     def read(self) -> list[_Call | _Postponed]:
         with suppress(RecursionError):  # an expression is nested too deeply, so report what was reached
             self._visit_body(self._tree)
         return self._calls
+
+    def generic_visit(self, node: ast.AST) -> None:
+        for child in children_of(node):
+            self.visit(child)
+
+    def visit_Constant(self, node: ast.Constant) -> None:
+        pass
 
     # ---- statements --------------------------------------------------------------------------------------------------
 
@@ -269,9 +264,9 @@ class _FunctionReader(ast.NodeVisitor):
             self._visit_block(function.body)
 
     def _visit_block(self, statements: list[ast.stmt]) -> bool:
-        """Skips the branches for older class versions. Returns whether the block always leaves the function."""
+        """Skips the branches that cannot run. Returns whether the block always leaves the function."""
         for statement in statements:
-            if isinstance(statement, ast.If) and (is_taken := self._version_test(statement.test)) is not None:
+            if isinstance(statement, ast.If) and (is_taken := self._values.result_of(statement.test)) is not None:
                 if self._visit_block(statement.body if is_taken else statement.orelse):
                     return True
                 continue
@@ -281,17 +276,6 @@ class _FunctionReader(ast.NodeVisitor):
                 return True
         return False
 
-    def _version_test(self, test: ast.expr) -> bool | None:
-        """Returns the result of a test such as `self.raft.version < 2` in the newest version, or None if it is unknown."""
-        match test:
-            case ast.Compare(
-                left=ast.Attribute(value=ast.Attribute(attr=context), attr="version"),
-                ops=[comparison],
-                comparators=[ast.Constant(value=int(number))],
-            ) if context == RESERVED_ATTRIBUTE and type(comparison) in _COMPARISONS:
-                return _COMPARISONS[type(comparison)](self._search.version, number)
-        return self._values.result_of(test)
-
     def visit_BoolOp(self, node: ast.BoolOp) -> None:
         for value in node.values:
             self.visit(value)
@@ -300,7 +284,7 @@ class _FunctionReader(ast.NodeVisitor):
 
     def visit_If(self, node: ast.If) -> None:
         self.visit(node.test)
-        is_taken = self._version_test(node.test)
+        is_taken = self._values.result_of(node.test)
         before, outcomes = self._values, []
         for result, block in ((True, node.body), (False, node.orelse)):
             if is_taken in (None, result):
@@ -310,11 +294,19 @@ class _FunctionReader(ast.NodeVisitor):
         self._values = functools.reduce(Values.merged_with, outcomes) if outcomes else before
 
     def visit_IfExp(self, node: ast.IfExp) -> None:
-        is_taken = self._version_test(node.test)
+        is_taken = self._values.result_of(node.test)
         if is_taken is None:
             self.generic_visit(node)
         else:
             self.visit(node.body if is_taken else node.orelse)
+
+    def visit_With(self, node: ast.With) -> None:
+        for item in node.items:
+            self.visit(item.context_expr)
+            if (manager := self._scope.resolve(item.context_expr)) is not UNKNOWN:
+                for name in ("__enter__", "__exit__"):
+                    self._follow(self._search.attributes.get(manager, name), item.context_expr)
+        self._visit_block(node.body)
 
     def visit_Assign(self, node: ast.Assign) -> None:
         self._visit_assignment(node.targets, node.value)
@@ -384,24 +376,29 @@ class _FunctionReader(ast.NodeVisitor):
     visit_Attribute = visit_Name
 
     def _follow(self, target: Any, node: ast.expr, arguments: Arguments = _UNKNOWN_ARGUMENTS) -> None:
-        if target is _wrapped_by(self._function):  # the search follows it, with the wrapper's arguments
+        if not is_a(target, _FUNCTIONS):
+            return
+        if target is self._wrapped:  # the search follows it, with the wrapper's arguments
             return
         calls = self._search.follow(target, arguments, is_result_logged=False)
-        if calls and node in self._logged:
+        if calls and self._is_logged(node):
             calls = self._search.follow(target, arguments, is_result_logged=True)
         self._calls += calls
 
     def visit_Call(self, node: ast.Call) -> None:
+        if self._values.has_passed(node):  # the default of `options.get("now", default)` is not used
+            return
         if not isinstance(node.func, ast.Name):
             self.visit(node.func.value if isinstance(node.func, ast.Attribute) else node.func)
         for argument in (*node.args, *node.keywords):
             self.visit(argument)
 
         function = self._scope.resolve(node.func)
-        arguments = self._values.arguments_of(node, self._scope)
-        if names_its_receiver(node, function, self._scope):
-            arguments = arguments._replace(positional=arguments.positional[1:])
-        self._follow(function, node, arguments)
+        if function is UNKNOWN:
+            return
+
+        if is_a(function, _FUNCTIONS):
+            self._follow(function, node, self._arguments_of(node, function))
 
         generator = generator_seeded_by(function)
         if generator is not None and (node.args or node.keywords):
@@ -413,7 +410,13 @@ class _FunctionReader(ast.NodeVisitor):
         if source is not None:
             self._report(node, source)
         elif is_a(function, type):
-            self._visit_construction(function, node, arguments)
+            self._visit_construction(function, node, self._arguments_of(node, function))
+
+    def _arguments_of(self, call: ast.Call, function: Any) -> Arguments:
+        arguments = self._values.arguments_of(call, self._scope)
+        if names_its_receiver(call, function, self._scope):
+            return arguments._replace(positional=arguments.positional[1:])
+        return arguments
 
     def _source_of(self, function: Any, args: list[ast.expr], keywords: list[ast.keyword]) -> Source | None:
         """Returns None if this call of the function is deterministic."""
@@ -435,7 +438,7 @@ class _FunctionReader(ast.NodeVisitor):
         return not names.isdisjoint(("seed", "setstate"))
 
     def _report(self, node: ast.expr, source: Source, field: str = "") -> None:
-        if node not in self._logged and not is_line_silenced(Check.CALL, self._file, node):
+        if not is_line_silenced(Check.CALL, self._file, node) and not self._is_logged(node):
             has_context = issubclass(class_of(self._receiver), Replicated)
             self._calls.append(_Call(f"{self._file}:{node.lineno}", source, field, has_context))
 

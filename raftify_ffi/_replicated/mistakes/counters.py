@@ -19,15 +19,17 @@ def drawn_counter(function: Any, call: ast.Call, scope: Scope) -> Source | None:
     return None
 
 
-def increased_counters(tree: ast.AST, scope: Scope) -> dict[str, Source]:
-    """Returns the global variables and class attributes that a function increases, and changes in no other way."""
-    nodes = list(ast.walk(tree))
+def increased_counters(nodes: list[ast.AST], scope: Scope) -> dict[str, Source]:
+    """Returns the global variables and class attributes that a function's nodes increase, and change in no other way."""
     increased = [node.target for node in nodes if isinstance(node, ast.AugAssign) and isinstance(node.op, ast.Add)]
     if not increased:
         return {}
 
     global_names = {name for node in nodes if isinstance(node, ast.Global) for name in node.names}
     names = {ast.unparse(target) for target in increased if _is_outside_state(target, global_names, scope)}
+    if not names:
+        return {}
+
     for node in nodes:
         if isinstance(node, (ast.Name, ast.Attribute)) and isinstance(node.ctx, ast.Store) and node not in increased:
             names.discard(ast.unparse(node))

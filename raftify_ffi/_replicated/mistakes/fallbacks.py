@@ -1,12 +1,25 @@
-"""Recognises fallbacks, such as `now = now or time.time()`, which a call that passes the value skips."""
+"""Recognises the branches that a call skips: fallbacks such as `now or time.time()`, and code for older versions."""
 
 from __future__ import annotations
 
 import ast
 import itertools
-from typing import Any, NamedTuple
+import operator
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
 
+from ..context import RESERVED_ATTRIBUTE
 from .names import Scope, class_of
+from .syntax import variable_name
+
+_COMPARISONS: Final[dict[type, Callable[[int, int], bool]]] = {
+    ast.Lt: operator.lt,
+    ast.LtE: operator.le,
+    ast.Gt: operator.gt,
+    ast.GtE: operator.ge,
+    ast.Eq: operator.eq,
+    ast.NotEq: operator.ne,
+}
 
 
 class Arguments(NamedTuple):
@@ -16,6 +29,8 @@ class Arguments(NamedTuple):
     keywords: tuple[tuple[str, bool], ...] = ()
     #: For a `__post_init__`, the fields that have a value, such as `self.id`.
     fields: frozenset[str] = frozenset()
+    #: Whether the call certainly has no other arguments.
+    is_complete: bool = False
 
     def as_fields_of(self, cls: type[Any]) -> Arguments:
         values = [*zip(getattr(cls, "__match_args__", ()), self.positional), *self.keywords]
@@ -25,27 +40,41 @@ class Arguments(NamedTuple):
 class Values(NamedTuple):
     """What is known about the variables at one point of a function."""
 
-    #: The parameters and fields whose fallbacks do not run.
+    #: The parameters and fields whose fallbacks do not run. An item of `**options` has a name such as `options[now]`.
     passed: frozenset[str]
     #: The variables that may lack a value.
     optional: frozenset[str]
+    #: The parameters that have their default of False.
+    unset_flags: frozenset[str]
+    #: The newest version of the class.
+    version: int
 
     def arguments_of(self, call: ast.Call, scope: Scope) -> Arguments:
         def has_value(value: ast.expr) -> bool:
             is_flag = isinstance(value, ast.Name) and class_of(scope.resolve(value)) is bool
             return not is_flag and not self._may_be_empty(value)
 
-        positional = itertools.takewhile(lambda one: not isinstance(one, ast.Starred), call.args)
-        keywords = tuple((one.arg, has_value(one.value)) for one in call.keywords if one.arg)
-        return Arguments(tuple(map(has_value, positional)), keywords)
+        positional = list(itertools.takewhile(lambda one: not isinstance(one, ast.Starred), call.args))
+        keywords = [(one.arg, has_value(one.value)) for one in call.keywords if one.arg]
+        is_complete = len(positional) == len(call.args) and len(keywords) == len(call.keywords)
+
+        for prefix in (f"{variable_name(one.value)}[" for one in call.keywords if not one.arg):
+            keywords += [(name[len(prefix) : -1], True) for name in sorted(self.passed) if name.startswith(prefix)]
+        return Arguments(tuple(map(has_value, positional)), tuple(keywords), is_complete=is_complete)
+
+    def has_passed(self, value: ast.expr) -> bool:
+        """Returns whether this is a passed value, or a look-up of one, such as `options.get("now", default)`."""
+        return bool(self.passed) and _value_name(value) in self.passed
 
     def _may_be_empty(self, value: ast.expr) -> bool:
+        if self.has_passed(value):
+            return False
         match value:
             case ast.Constant(value=constant):
                 return not constant
             case ast.Name(id=name):
                 return name in self.optional
-            case ast.Call(func=ast.Attribute(attr="get"), args=[_, default]):
+            case ast.Call(func=ast.Attribute(attr="get" | "pop"), args=[_, default]):
                 return self._may_be_empty(default)
             case ast.Call(func=ast.Attribute(attr="get")) | ast.Compare() | ast.UnaryOp(op=ast.Not()):
                 return True
@@ -59,9 +88,43 @@ class Values(NamedTuple):
         return False
 
     def result_of(self, test: ast.expr) -> bool | None:
-        """Returns the result of a test of whether a passed value exists, or None for other tests."""
+        """Returns the result of a test, or None if it is unknown."""
+        match test:
+            case ast.BoolOp():
+                return self._result_of_combination(test)
+            case ast.UnaryOp(op=ast.Not(), operand=operand):
+                inner = self.result_of(operand)
+                return None if inner is None else not inner
+            case ast.Name(id=name) if name in self.unset_flags:
+                return False
+            case ast.Compare(
+                left=ast.Attribute(value=ast.Attribute(attr=context), attr="version"),
+                ops=[comparison],
+                comparators=[ast.Constant(value=int(number))],
+            ) if context == RESERVED_ATTRIBUTE and type(comparison) in _COMPARISONS:
+                return _COMPARISONS[type(comparison)](self.version, number)
+
+        if not self.passed:
+            return None
         name, result = _tested_name(test)
         return result if name in self.passed else None
+
+    def _result_of_combination(self, test: ast.BoolOp) -> bool | None:
+        present = self.passed.intersection(_tested_name(one)[0] for one in test.values)
+
+        def result_of(operand: ast.expr) -> bool | None:
+            match operand:
+                # In `now is None or now <= 0`, zero is another way to pass no value.
+                case ast.Compare(left=left, ops=[comparison], comparators=[ast.Constant(value=0)]):
+                    if _value_name(left) in present and type(comparison) in _COMPARISONS:
+                        return _COMPARISONS[type(comparison)](1, 0)
+            return self.result_of(operand)
+
+        results = set(map(result_of, test.values))
+        decisive = isinstance(test.op, ast.Or)
+        if decisive in results:
+            return decisive
+        return None if None in results else not decisive
 
     def chosen(self, value: ast.expr) -> ast.expr:
         """Returns the part of an expression such as `rng or random` that matters: the fallback, if that can run."""
@@ -79,38 +142,63 @@ class Values(NamedTuple):
         return options[not result] if name in self.optional else value
 
     def assuming(self, test: ast.expr, result: bool) -> Values:
+        if isinstance(test, ast.BoolOp) and result is isinstance(test.op, ast.And):  # every operand has that result
+            values = self
+            for operand in test.values:
+                values = values.assuming(operand, result)
+            return values
+
         name, result_with_value = _tested_name(test)
-        return Values(self.passed, self.optional - {name}) if result is result_with_value else self
+        if result is result_with_value and name in self.optional:
+            return self._replace(optional=self.optional - {name})
+        return self
 
     def after_assigning(self, name: str, value: ast.expr) -> Values:
         if self._may_be_empty(value):
-            return Values(self.passed - {name}, self.optional | {name})
-        return Values(self.passed, self.optional - {name})
+            return self._replace(passed=self.passed - {name}, optional=self.optional | {name})
+        passed = self.passed | {name} if self.has_passed(value) else self.passed
+        return self._replace(passed=passed, optional=self.optional - {name})
 
     def inside(self, parameters: ast.arguments) -> Values:
         """Returns the values in a nested function, whose calls are not known."""
         names = {one.arg for one in _named(parameters)}
-        return Values(self.passed - names, (self.optional - names) | _optional_parameters(parameters))
+        optional = (self.optional - names) | _optional_parameters(parameters)
+        return Values(self.passed - names, optional, self.unset_flags - names, self.version)
 
     def merged_with(self, other: Values) -> Values:
-        return Values(self.passed & other.passed, self.optional | other.optional)
+        return self._replace(passed=self.passed & other.passed, optional=self.optional | other.optional)
 
 
 class Parameters:
     """The parameters of one function."""
 
-    def __init__(self, tree: ast.FunctionDef | ast.Lambda) -> None:
+    def __init__(self, tree: ast.FunctionDef | ast.Lambda, nodes: list[ast.AST]) -> None:
+        """`nodes` are those of the whole function."""
         self._positional = [one.arg for one in (*tree.args.posonlyargs, *tree.args.args)]
+        self._named = {one.arg for one in _named(tree.args)}
+        self._kwargs = tree.args.kwarg
         self._optional = _optional_parameters(tree.args)
-        # A test of any other parameter, such as `if not items`, is ordinary logic.
-        compared = {_tested_name(node)[0] for node in ast.walk(tree) if _is_comparison_with_none(node)}
-        self._with_fallback = (self._optional - _flags(tree.args)) | compared
 
-    def values_for(self, arguments: Arguments, *, is_bound: bool) -> Values:
+        flags = _flags(tree.args)
+        self._false_flags = frozenset(name for name, default in flags.items() if not default)
+        if self._false_flags:
+            stored = (node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store))
+            self._false_flags = self._false_flags.difference(stored)
+
+        # A test of any other parameter, such as `if not items`, is ordinary logic.
+        comparisons = [node for node in nodes if isinstance(node, ast.Compare)]
+        compared = {_tested_name(node)[0] for node in comparisons if _is_comparison_with_none(node)}
+        self._with_fallback = self._optional.difference(flags) | compared
+
+    def values_for(self, arguments: Arguments, version: int, *, is_bound: bool) -> Values:
         given = [*zip(self._positional[is_bound:], arguments.positional), *arguments.keywords]
         passed = {name for name, has_value in given if has_value}
         empty = {name for name, has_value in given if not has_value}
-        return Values(arguments.fields | (passed & self._with_fallback), (self._optional - passed) | empty)
+
+        items = {f"{self._kwargs.arg}[{name}]" for name in passed - self._named} if self._kwargs else set()
+        unset_flags = self._false_flags - passed - empty if arguments.is_complete else frozenset()
+        optional = (self._optional - passed) | empty
+        return Values(arguments.fields | (passed & self._with_fallback) | items, optional, unset_flags, version)
 
 
 def _named(parameters: ast.arguments) -> list[ast.arg]:
@@ -123,15 +211,18 @@ def _defaults(parameters: ast.arguments) -> dict[str, ast.expr]:
     return {one.arg: default for one, default in (*positional, *keywords) if default}
 
 
-def _flags(parameters: ast.arguments) -> set[str]:
-    defaults = _defaults(parameters).items()
-    return {name for name, one in defaults if isinstance(one, ast.Constant) and isinstance(one.value, bool)}
+def _flags(parameters: ast.arguments) -> dict[str, bool]:
+    """Returns the parameters whose default is a bool, with that default."""
+    constants = {name: one.value for name, one in _defaults(parameters).items() if isinstance(one, ast.Constant)}
+    return {name: value for name, value in constants.items() if isinstance(value, bool)}
 
 
 def _optional_parameters(parameters: ast.arguments) -> frozenset[str]:
     names = set(_defaults(parameters))
     for one in _named(parameters):
-        annotation = ast.unparse(one.annotation) if one.annotation else ""
+        if one.annotation is None or one.arg in names:
+            continue
+        annotation = variable_name(one.annotation) or ast.unparse(one.annotation)
         if "None" in annotation or "Optional" in annotation:
             names.add(one.arg)
     return frozenset(names)
@@ -145,19 +236,34 @@ def _is_comparison_with_none(node: ast.AST) -> bool:
 
 
 def _tested_name(test: ast.AST) -> tuple[str, bool]:
-    """Returns the variable or field whose presence is tested, or "", and the test's result if it has a value."""
+    """Returns the value whose presence is tested, or "", and the test's result if it is present."""
     match test:
-        case ast.Name(id=name):
-            return name, True
-        case ast.Attribute(value=ast.Name(id="self"), attr=name):
-            return f"self.{name}", True
         case ast.UnaryOp(op=ast.Not(), operand=operand):
             name, result = _tested_name(operand)
             return name, not result
         case ast.Compare(
-            left=ast.Name() | ast.Attribute() as left,
+            left=left,
             ops=[ast.Is() | ast.IsNot() | ast.Eq() | ast.NotEq() as comparison],
             comparators=[ast.Constant(value=None | "")],
         ):
-            return _tested_name(left)[0], isinstance(comparison, (ast.IsNot, ast.NotEq))
-    return "", True
+            return _value_name(left), isinstance(comparison, (ast.IsNot, ast.NotEq))
+        case ast.Compare(
+            left=ast.Constant(value=str(key)),
+            ops=[ast.In() | ast.NotIn() as comparison],
+            comparators=[ast.Name(id=name)],
+        ):
+            return f"{name}[{key}]", isinstance(comparison, ast.In)
+    return _value_name(test), True
+
+
+def _value_name(value: ast.AST) -> str:
+    """Returns the name of a variable, a field or an item of `**options`, or ""."""
+    match value:
+        case ast.Subscript(value=ast.Name(id=name), slice=ast.Constant(value=str(key))):
+            return f"{name}[{key}]"
+        case ast.Call(
+            func=ast.Attribute(value=ast.Name(id=name), attr="get" | "pop" | "setdefault"),
+            args=[ast.Constant(value=str(key)), *_],
+        ):
+            return f"{name}[{key}]"
+    return variable_name(value)

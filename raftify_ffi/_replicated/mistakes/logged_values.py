@@ -1,41 +1,59 @@
-"""Finds the expressions of a function whose values only reach a log. They may read the clock."""
+"""Finds the expressions of a function whose values only reach a log or a metric. They may read the clock."""
 
 from __future__ import annotations
 
 import ast
-import logging
-import sys
-import types
-import warnings
-from collections.abc import Callable, Iterator
+import functools
+from collections.abc import Callable, Container, Iterator
 from typing import Any, Final, NamedTuple
 
-from .names import UNKNOWN, Attributes, Bound, Instance, Scope, identity_of, is_a, names_its_receiver, unbind
+from .names import (
+    UNKNOWN,
+    Attributes,
+    Bound,
+    Scope,
+    identity_of,
+    is_a,
+    names_its_receiver,
+    unbind,
+    wrapped_by,
+)
+from .outputs import durations_in, global_written_by, is_client_of_library, is_logging, is_method_of_state
+from .syntax import children_of, nodes_in, variable_name
 
-#: The methods of loggers, and a histogram's `observe`.
-_LOGGING_METHODS: Final = ("debug", "info", "warning", "warn", "error", "exception", "critical", "log", "observe")
 #: How many levels of the application's own functions a value is followed through on its way to a log.
 _MAX_HELPER_DEPTH: Final = 4
+#: What these methods assign to `self` is their result, as in a stopwatch.
+_TIMER_METHODS: Final = ("__init__", "__enter__", "__exit__")
 
 
 class _Reading(NamedTuple):
     tree: ast.FunctionDef | ast.Lambda
     logged: set[ast.AST]
-    #: The variables that something else than logging may read.
+    #: The variables, and attributes of `self`, that something else than logging may read.
     used: set[str]
 
 
 class LoggedValues:
     """`tree_of` returns the source of a function of the application, and None for anything else."""
 
-    def __init__(self, attributes: Attributes, tree_of: Callable[[Any], ast.FunctionDef | ast.Lambda | None]) -> None:
+    def __init__(
+        self,
+        attributes: Attributes,
+        own_packages: Container[str],
+        tree_of: Callable[[Any], ast.FunctionDef | ast.Lambda | None],
+        nodes_in_function: Callable[[ast.AST], list[ast.AST]],
+    ) -> None:
         self._attributes = attributes
+        self._own_packages = own_packages
         self._tree_of = tree_of
+        self._nodes_in_function = nodes_in_function
         self._readings: dict[object, _Reading] = {}
 
-    def nodes_of(self, target: Any, *, is_result_logged: bool) -> set[ast.AST]:
-        reading = self._read(target, is_result_logged, depth=0)
-        return set() if reading is None else reading.logged
+    def is_logged(self, node: ast.AST, target: Any, *, is_result_logged: bool) -> bool:
+        """`node` is in the function `target`. The helpers that it calls are read only if the answer depends on them."""
+        readings = (self._read(target, is_result_logged, depth) for depth in (_MAX_HELPER_DEPTH, 0))
+        return any(reading is not None and node in reading.logged for reading in readings)
 
     def _read(self, target: Any, is_result_logged: bool, depth: int) -> _Reading | None:
         function, receiver = unbind(target)
@@ -46,46 +64,104 @@ class LoggedValues:
         if key not in self._readings:
             scope = Scope(function, receiver, self._attributes)
             scope.declare_parameters(tree.args, receiver)
-            self._readings[key] = self._read_tree(tree, scope, is_result_logged, depth)
-        # A function that logs nothing may be a stub, which a subclass overrides.
-        return self._readings[key] if self._readings[key].logged else None
+            self._readings[key] = self._read_tree(tree, scope, wrapped_by(function), is_result_logged, depth)
+        return self._readings[key]
+
+    def _read_helper(self, target: Any, is_result_logged: bool, depth: int) -> _Reading | None:
+        """Reads the function behind any decorators, unless they use its arguments themselves."""
+        function, receiver = unbind(target)
+        reading = self._read(target, is_result_logged, depth + 1)
+        if (wrapped := wrapped_by(function)) is None or is_a(function, functools.partial):
+            # A function that logs nothing may be a stub, which a subclass overrides.
+            return reading if reading is not None and reading.logged else None
+
+        if reading is not None and not reading.used.isdisjoint(_parameters_of(reading.tree) - {"self"}):
+            return None
+        return self._read_helper(Bound(wrapped, receiver), is_result_logged, depth)
 
     def _read_tree(
-        self, tree: ast.FunctionDef | ast.Lambda, scope: Scope, is_result_logged: bool, depth: int
+        self, tree: ast.FunctionDef | ast.Lambda, scope: Scope, wrapped: Any, is_result_logged: bool, depth: int
     ) -> _Reading:
-        nodes = list(ast.walk(tree))
+        nodes = self._nodes_in_function(tree)
         logged: set[ast.AST] = set()
+        timers = []
         for node in nodes:
-            if _is_logging_statement(node, scope) or (is_result_logged and _is_result(node, tree)):
-                logged.update(ast.walk(node))
-            elif isinstance(node, ast.Expr) and self._calls_logging_helper(node.value, scope, depth):
-                logged.update(self._without_stored_arguments(node, scope, depth))
+            if is_result_logged and _is_result(node, tree):
+                logged.update(nodes_in(node))
+            elif isinstance(node, (ast.Expr, ast.Assign, ast.AugAssign)):
+                logged.update(self._logged_in_statement(node, nodes, scope, depth))
+            elif isinstance(node, ast.withitem) and self._is_timer(scope.resolve(node.context_expr), depth):
+                timers.append(node)
+            elif isinstance(node, ast.Call) and wrapped is not None and scope.resolve(node.func) is wrapped:
+                # The wrapped function decides what becomes of the arguments that are passed on.
+                values = (getattr(one, "value", one) for one in (*node.args, *node.keywords))
+                logged.update(one for one in values if isinstance(one, ast.Name) and one.id in _parameters_of(tree))
             elif isinstance(node, ast.Call):
                 for argument in self._logged_arguments(node, scope, False, depth):
                     logged.update(self._without_stored_arguments(argument, scope, depth))
 
         # Each round adds what feeds only the nodes that were found so far.
+        statements = [node for node in nodes if isinstance(node, (ast.If, ast.Assign, ast.AnnAssign, ast.AugAssign))]
         while True:
             used = _variables_in_use(nodes, logged)
-            found = [node for node in nodes if node not in logged and _serves_only_logging(node, logged, used)]
+            unused_timers = [one for one in timers if not one.optional_vars or _is_unused(one.optional_vars, used)]
+            logged.update(one.context_expr for one in unused_timers)
+
+            found = [node for node in statements if node not in logged and _serves_only_logging(node, logged, used)]
             if not logged or not found:
                 return _Reading(tree, logged, used)
             for node in found:
                 logged.update(self._without_stored_arguments(node, scope, depth))
 
+    def _logged_in_statement(
+        self, statement: ast.Expr | ast.Assign | ast.AugAssign, nodes: list[ast.AST], scope: Scope, depth: int
+    ) -> list[ast.AST]:
+        """`nodes` are those of the whole function."""
+        if isinstance(statement, ast.Expr):
+            if is_logging(statement.value, scope):
+                return nodes_in(statement)
+            if self._calls_logging_helper(statement.value, scope, depth):
+                return list(self._without_stored_arguments(statement, scope, depth))
+
+        target = global_written_by(statement, scope)
+        if target is None:
+            return []
+        if is_client_of_library(target, self._own_packages):
+            return list(self._without_stored_arguments(statement, scope, depth))
+
+        # Commands may read the application's own object again, so only a duration counts as a metric.
+        durations = durations_in(statement, nodes)
+        logged = [node for duration in durations for node in nodes_in(duration)]
+        return [statement, *logged] if durations else []
+
+    def _is_timer(self, manager: Any, depth: int) -> bool:
+        """Returns whether a context manager only logs the attributes that it computes."""
+        if manager is UNKNOWN or depth >= _MAX_HELPER_DEPTH:
+            return False
+
+        computed, used = set(), set()
+        for name in _TIMER_METHODS:
+            if (reading := self._read(self._attributes.get(manager, name), True, depth + 1)) is None:
+                continue
+            used |= reading.used
+            for node in self._nodes_in_function(reading.tree):
+                if (attribute := _assigned_attribute(node)) and not _copies_parameter(node, reading.tree):
+                    computed.add(attribute)
+        return computed.isdisjoint(used)
+
     def _calls_logging_helper(self, call: ast.expr, scope: Scope, depth: int) -> bool:
         """Returns whether the callee does nothing but log."""
-        helper = self._read(scope.resolve(call.func), False, depth + 1) if isinstance(call, ast.Call) else None
+        helper = self._read_helper(scope.resolve(call.func), False, depth) if isinstance(call, ast.Call) else None
         if helper is None or isinstance(helper.tree, ast.Lambda):
             return False
         return all(statement in helper.logged or _does_nothing(statement) for statement in helper.tree.body)
 
     def _logged_arguments(self, call: ast.Call, scope: Scope, is_result_logged: bool, depth: int) -> list[ast.expr]:
         """Returns the arguments that the callee only logs, if it is a function of the application."""
-        if not call.args and not call.keywords:
+        if depth >= _MAX_HELPER_DEPTH or not (call.args or call.keywords):
             return []
         target = scope.resolve(call.func)
-        if (helper := self._read(target, is_result_logged, depth + 1)) is None:
+        if (helper := self._read_helper(target, is_result_logged, depth)) is None:
             return []
 
         is_bound = unbind(target)[1] is not UNKNOWN and not names_its_receiver(call, target, scope)
@@ -95,7 +171,7 @@ class LoggedValues:
     def _without_stored_arguments(self, node: ast.AST, scope: Scope, depth: int) -> Iterator[ast.AST]:
         """Like `ast.walk`, without the arguments of the calls that may change the state."""
         yield node
-        children = list(ast.iter_child_nodes(node))
+        children = children_of(node)
         if isinstance(node, ast.Call) and _may_store_arguments(node.func, scope):
             children = [node.func, *self._logged_arguments(node, scope, True, depth)]
         for child in children:
@@ -129,10 +205,23 @@ def _parameters_by_argument(
 def _is_result(node: ast.AST, tree: ast.FunctionDef | ast.Lambda) -> bool:
     if isinstance(tree, ast.Lambda):
         return node is tree.body
+    return isinstance(node, ast.Return) or (tree.name in _TIMER_METHODS and bool(_assigned_attribute(node)))
+
+
+def _assigned_attribute(node: ast.AST) -> str:
+    """Returns a name such as `self.start` if the node assigns it, or else ""."""
     match node:
-        case ast.Assign(targets=[ast.Attribute(value=ast.Name(id="self"))]):
-            return tree.name == "__init__"  # such as that of a stopwatch
-    return isinstance(node, ast.Return)
+        case ast.Assign(targets=[ast.Attribute() as target]) | ast.AnnAssign(target=ast.Attribute() as target):
+            return variable_name(target)
+    return ""
+
+
+def _copies_parameter(assignment: Any, tree: ast.FunctionDef | ast.Lambda) -> bool:
+    return variable_name(assignment.value) in _parameters_of(tree)
+
+
+def _parameters_of(tree: ast.FunctionDef | ast.Lambda) -> set[str]:
+    return {node.arg for node in children_of(tree.args) if isinstance(node, ast.arg)}
 
 
 def _does_nothing(statement: ast.stmt) -> bool:
@@ -143,54 +232,31 @@ def _does_nothing(statement: ast.stmt) -> bool:
     return False
 
 
-def _is_logging_statement(node: ast.AST, scope: Scope) -> bool:
-    return isinstance(node, ast.Expr) and _is_logging(node.value, scope)
-
-
 def _may_store_arguments(function: ast.expr, scope: Scope) -> bool:
     if not isinstance(function, ast.Attribute):
         return False
-    return function.attr == "setdefault" or _is_method_of_state(scope.resolve(function))
-
-
-def _is_method_of_state(function: Any) -> bool:
-    return is_a(function, Bound) and is_a(function.receiver, Instance)
-
-
-def _is_logging(call: ast.expr, scope: Scope) -> bool:
-    if not isinstance(call, ast.Call):
-        return False
-    function = scope.resolve(call.func)
-    if function is print or function is warnings.warn:
-        return True
-    if not isinstance(call.func, ast.Attribute):
-        return False
-
-    owner = scope.resolve(call.func.value)
-    if owner is logging or owner is sys.stdout or owner is sys.stderr:
-        return True
-    if is_a(owner, (logging.Logger, logging.LoggerAdapter)):
-        return True
-    # A method of the state, such as `self.log(…)`, may store its arguments.
-    is_other_function = _is_method_of_state(function) or is_a(owner, types.ModuleType)
-    return call.func.attr in _LOGGING_METHODS and not is_other_function
+    return function.attr == "setdefault" or is_method_of_state(scope.resolve(function))
 
 
 def _variables_in_use(nodes: list[ast.AST], logged: set[ast.AST]) -> set[str]:
     """Returns the variables that something else than logging may read."""
     used = set()
     for node in nodes:
-        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load) and node not in logged:
-            used.add(node.id)
+        if isinstance(node, (ast.Name, ast.Attribute)):
+            if isinstance(node.ctx, ast.Load) and node not in logged:
+                used.add(variable_name(node))
         elif isinstance(node, (ast.Global, ast.Nonlocal)):
             used.update(node.names)
     return used
 
 
-def _serves_only_logging(node: ast.AST, logged: set[ast.AST], used: set[str]) -> bool:
+def _serves_only_logging(node: Any, logged: set[ast.AST], used: set[str]) -> bool:
+    """`node` is an `if` or an assignment."""
     if isinstance(node, ast.If):
         return logged.issuperset(node.body + node.orelse)
-    if isinstance(node, (ast.Assign, ast.AnnAssign, ast.AugAssign)):
-        targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-        return all(isinstance(target, ast.Name) and target.id not in used for target in targets)
-    return False
+    targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+    return all(_is_unused(target, used) for target in targets)
+
+
+def _is_unused(target: ast.expr, used: set[str]) -> bool:
+    return isinstance(target, ast.Name) and target.id not in used

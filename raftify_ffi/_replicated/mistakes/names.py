@@ -51,18 +51,22 @@ def class_of(value: Any) -> Any:
     """Returns the class of an object or an `Instance`."""
     if not is_a(value, Instance):
         return type(value)
-    return typing.get_origin(value.annotation) or value.annotation
+    annotation = value.annotation
+    return annotation if is_a(annotation, type) else typing.get_origin(annotation) or annotation
 
 
 def instance_of(annotation: Any) -> Any:
     """Ignores `Annotated`, and the None of an optional value."""
+    if is_a(annotation, type):
+        return UNKNOWN if annotation is Any else Instance(annotation)
+
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is typing.Annotated:
         return instance_of(arguments[0])
     if origin in (typing.Union, types.UnionType):
         options = [one for one in arguments if one is not type(None)]
         return instance_of(options[0]) if len(options) == 1 else UNKNOWN
-    return Instance(annotation) if is_a(origin or annotation, type) and annotation is not Any else UNKNOWN
+    return Instance(annotation) if is_a(origin, type) else UNKNOWN
 
 
 class Attributes:
@@ -73,10 +77,13 @@ class Attributes:
         self._field_types: Callable[[Any], dict[str, Any]] = functools.cache(_field_types)
         self.of_class: Callable[[Any, str], Any] = functools.cache(_class_attribute)
         self._of_unknown = functools.cache(self._guess)
+        self._of_instance: Callable[[Any, str], Any] = functools.cache(self._look_up_on_instance)
 
     def get(self, owner: Any, name: str) -> Any:
         if owner is UNKNOWN:
             return self._of_unknown(name)
+        if is_a(owner, Instance):
+            return self._of_instance(class_of(owner), name)
         if is_a(owner, types.ModuleType):
             return object.__getattribute__(owner, "__dict__").get(name, UNKNOWN)
         if is_a(owner, random.Random) or (is_a(owner, type) and issubclass(owner, datetime.date)):
@@ -84,10 +91,11 @@ class Attributes:
         if is_a(owner, type):
             return bind(self.of_class(owner, name), owner, receiver=None)
 
-        cls = class_of(owner)
-        if not is_a(owner, Instance):
-            value = inspect.getattr_static(owner, name, UNKNOWN)
-            return bind(value, cls, owner) if value is self.of_class(cls, name) else value
+        cls = type(owner)
+        value = inspect.getattr_static(owner, name, UNKNOWN)
+        return bind(value, cls, owner) if value is self.of_class(cls, name) else value
+
+    def _look_up_on_instance(self, cls: type[Any], name: str) -> Any:
         if name in self._field_types(cls):
             return instance_of(self._field_types(cls)[name])
         return bind(self.of_class(cls, name), cls, Instance(cls))
@@ -143,6 +151,15 @@ def unbind(target: Any) -> tuple[Any, Any]:
     if is_a(target, types.MethodType):
         return target.__func__, target.__self__
     return target, UNKNOWN
+
+
+def wrapped_by(function: Any) -> Any:
+    """Returns the function behind a decorator or a `partial`, or None."""
+    if is_a(function, functools.partial):
+        return function.func
+    if is_a(function, (types.FunctionType, functools._lru_cache_wrapper)):
+        return vars(function).get("__wrapped__")
+    return None
 
 
 def identity_of(receiver: Any) -> int:
@@ -202,8 +219,9 @@ class Scope:
 
     def resolve(self, node: ast.expr) -> Any:
         if isinstance(node, ast.Name):
-            namespaces = (self.variables, self._globals, vars(builtins))
-            return next((names[node.id] for names in namespaces if node.id in names), UNKNOWN)
+            if node.id in self.variables:
+                return self.variables[node.id]
+            return self._globals.get(node.id, vars(builtins).get(node.id, UNKNOWN))
         if isinstance(node, ast.Attribute):
             return self._attribute(node)
         if isinstance(node, ast.Subscript):

@@ -18,6 +18,7 @@ from ..versions.sources import source_of
 from .findings import Check, Finding
 from .names import Attributes, Instance, Scope, class_of, is_a
 from .silencing import is_line_silenced
+from .syntax import children_of, nodes_in
 
 _CHANGING_METHODS: Final = {
     *("add", "append", "extend", "insert", "setdefault", "update"),
@@ -65,12 +66,16 @@ class _QueryReader(ast.NodeVisitor):
 
         #: The variables that refer to an object in the state. One that is bound twice may refer to a copy.
         self._stored_names = {[*tree.args.posonlyargs, *tree.args.args][0].arg}
-        self._binding_counts = Counter(name for node in ast.walk(tree) if (name := _name_bound_by(node)))
+        self._binding_counts = Counter(name for node in nodes_in(tree) if (name := _name_bound_by(node)))
         self._writes: list[ast.expr] = []
 
     def read(self) -> list[ast.expr]:
         self.visit(self._tree)
         return self._writes
+
+    def generic_visit(self, node: ast.AST) -> None:
+        for child in children_of(node):
+            self.visit(child)
 
     def _is_stored(self, node: ast.expr) -> bool:
         match node:

@@ -6,25 +6,22 @@ import ast
 import functools
 import inspect
 import linecache
-import re
-from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
+from ..._util.ignore_comments import IGNORE_COMMENT, has_ignore_comment
 from ..definition.interface import Interface
 from .findings import Check
-
-_COMMENT: Final = re.compile(r"#\s*raftify:\s*ignore(?:\[(?P<names>[^\]]*)\])?")
 
 
 def is_line_silenced(check: Check, file: str, node: ast.expr) -> bool:
     """The comment may be on any line of the expression."""
-    return _has_comment(check, linecache.getlines(file)[node.lineno - 1 : node.end_lineno])
+    return has_ignore_comment(check.value, linecache.getlines(file)[node.lineno - 1 : node.end_lineno])
 
 
 def is_field_silenced(check: Check, cls: type[Any], name: str) -> bool:
     """The comment may be on the field's declaration in the class or in any of its bases."""
-    return any(_has_comment(check, _declaration(base, name)) for base in cls.__mro__)
+    return any(has_ignore_comment(check.value, _declaration(base, name)) for base in cls.__mro__)
 
 
 def is_state_field_silenced(check: Check, interface: Interface, name: str) -> bool:
@@ -40,7 +37,7 @@ def _declaration(cls: type[Any], name: str) -> list[str]:
         # `inspect.getsource` would parse the whole file at each call.
         lines = linecache.getlines(inspect.getfile(cls))
         text = "".join(lines)
-        if _COMMENT.search(text):
+        if IGNORE_COMMENT.search(text):
             spans = _declarations_in(text).get((cls.__name__, name), [])
             return [line for span in spans for line in lines[span]]
     return []
@@ -58,8 +55,3 @@ def _declarations_in(text: str) -> dict[tuple[str, str], list[slice]]:
                 key = definition.name, ast.unparse(statement.target)
                 spans.setdefault(key, []).append(slice(statement.lineno - 1, statement.end_lineno))
     return spans
-
-
-def _has_comment(check: Check, lines: Iterable[str]) -> bool:
-    comments = [comment for line in lines for comment in _COMMENT.finditer(line)]
-    return any(one["names"] is None or check.value in re.findall(r"\w+", one["names"]) for one in comments)

@@ -9,9 +9,13 @@ import os
 import types
 import typing
 import warnings
-from typing import Any
+from typing import Any, Final
 
 from ..._util.package_files import IS_FROZEN
+
+#: Several steps of a start read the same files in turn, so each of them would parse all files again if these did not fit.
+_MAX_FILES_DURING_START: Final = 512
+_MAX_KEPT_FILES: Final = 32
 
 
 class Source(typing.NamedTuple):
@@ -32,7 +36,13 @@ def source_of(file: str, names: dict[str, Any]) -> Source | None:
     return _parsed(text) if text else None
 
 
-@functools.lru_cache(maxsize=32)
+def release_sources() -> None:
+    """Frees the trees of a large application after a start. A few stay for the process's next node."""
+    if _parsed.cache_info().currsize > _MAX_KEPT_FILES:
+        _parsed.cache_clear()
+
+
+@functools.lru_cache(maxsize=_MAX_FILES_DURING_START)
 def _parsed(text: str) -> Source | None:
     try:
         with warnings.catch_warnings():

@@ -16,7 +16,9 @@ import pytest
 from raftify_ffi import Refused, Replicated, kit
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.mistakes.calls import find_calls
+from raftify_ffi._replicated.mistakes.object_walk import objects_in_state
 from raftify_ffi._replicated.mistakes.query_writes import find_query_writes
+from support.harness import one_node
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
@@ -241,7 +243,7 @@ def traced(function):
     def wrapper(*args, **kwargs):
         return function(*args, **kwargs)
     return wrapper
-def touch(now=None):
+def touch(now=None, refresh=False):
     FALLBACK
 def forward(now):
     return touch(now)
@@ -295,6 +297,11 @@ def helper_warnings(load: Load, body: str, fallback: str = "return now or time.t
         "return time.time() if now is None else now",
         "rng = now or random\nreturn rng.random()",
         "rng = random if now is None else now\nreturn rng.random()",
+        "if now is None or now <= 0:\n    now = time.time()\nreturn now",
+        "if now is None or refresh:\n    now = time.time()\nreturn now",
+        "if now is None and log.disabled:\n    return time.time()",
+        "return now if now is not None and now > 0 else time.time()",
+        "at = now\nreturn at or time.time()",
     ],
 )
 def test_a_helpers_fallback_gets_a_warning_only_if_a_call_needs_it(load: Load, fallback: str) -> None:
@@ -319,6 +326,11 @@ def test_a_helpers_fallback_gets_a_warning_only_if_a_call_needs_it(load: Load, f
         ("self.value = optional or time.time()", 1),
         ("self._choose(key)", 1),
         ("self._round(key.isdigit())", 1),
+        ("self._round()", 1),
+        ("if optional is None or not key:\n    return\ntouch(optional)", 0),
+        ("if optional is None and not key:\n    return\ntouch(optional)", 1),
+        ("if key and self.raft.version < 1:\n    touch()", 0),
+        ("if key or self.raft.version < 1:\n    touch()", 1),
     ],
 )
 def test_a_missing_argument_is_followed_through_calls(load: Load, body: str, count: int) -> None:
@@ -348,6 +360,145 @@ def test_a_value_that_a_helper_only_logs_gets_no_warning(load: Load, body: str, 
     assert len(helper_warnings(load, body)) == count
 
 
+@pytest.mark.parametrize(
+    ("fallback", "body"),
+    [
+        ("if now is None or refresh:\n    return time.time()", "touch(self.raft.now, refresh=key == 'all')"),
+        ("if now is None or refresh:\n    return time.time()", "touch(self.raft.now, **self.value)"),
+        ("if now is None or now > 1000:\n    return time.time()", "touch(self.raft.now)"),
+        ("for _ in range(2):\n    if refresh:\n        return time.time()\n    refresh = True", "touch()"),
+    ],
+)
+def test_a_fallback_that_another_condition_can_reach_gets_a_warning(load: Load, fallback: str, body: str) -> None:
+    assert len(helper_warnings(load, body, fallback)) == 1
+
+
+@pytest.mark.parametrize(
+    "fallback",
+    [
+        "return options.get('now') or time.time()",
+        "return options.get('now', time.time())",
+        "options.setdefault('now', time.time())",
+        "return options['now'] if 'now' in options else time.time()",
+        "now = options.pop('now', None)\n    return time.time() if now is None else now",
+        "return touch(**options)",
+    ],
+)
+def test_a_fallback_for_an_item_of_kwargs_gets_a_warning_only_if_a_call_needs_it(load: Load, fallback: str) -> None:
+    edits = {
+        "FALLBACK": "return now or time.time()",
+        "def forward(": f"def make(**options):\n    {fallback}\ndef forward(",
+    }
+    for body, count in {"make(now=self.raft.now)": 0, "make(refresh=1)": 1, "make(now=optional)": 1}.items():
+        assert len(calls_in(load(HELPERS, edits, {"BODY": body}).Jobs)) == count, body
+
+
+TIMERS = """
+import collections, contextlib, functools, logging, time
+from click import Context, Command
+log = logging.getLogger("jobs")
+TIMES, DEADLINES = collections.defaultdict(list), {}
+CLIENT = Context(Command("an object of an installed package"))
+def traced(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args, **kwargs)
+    return wrapper
+def audited(function):
+    @functools.wraps(function)
+    def wrapper(self, *args):
+        self.value = args[0]
+        return function(self, *args)
+    return wrapper
+class Timer:
+    def __init__(self, jobs=None):
+        self.jobs = jobs
+        self.created = time.time()
+    def __enter__(self):
+        self.start = time.perf_counter()
+        return self
+    def __exit__(self, *error):
+        self.elapsed = time.perf_counter() - self.start
+        EXIT
+@contextlib.contextmanager
+def measured(name):
+    start = time.perf_counter()
+    try:
+        yield
+    finally:
+        seconds = time.perf_counter() - start
+        TIMES[name].append(round(seconds * 1000))
+@functools.lru_cache
+def note_once(value):
+    log.info("%s", value)
+class Jobs(Replicated):
+    value: float
+    @traced
+    def _note(self, value):
+        log.info("%s", value)
+    @traced
+    def _keep(self, value):
+        log.info("%s", value)
+        self.value = value
+    @audited
+    def _audit(self, value):
+        log.info("%s", value)
+    @command
+    def run(self, key: str) -> None:
+        BODY
+"""
+
+
+def timer_warnings(load: Load, body: str, exit: str = "log.info('%s', self.elapsed)") -> list[str]:
+    return calls_in(load(TIMERS, {"BODY": body.replace("\n", "\n        "), "EXIT": exit}).Jobs)
+
+
+@pytest.mark.parametrize(
+    ("exit", "is_mistake"),
+    [
+        ("log.info('%s since %s', self.elapsed, self.created)", False),
+        ("if self.elapsed > 1: log.warning('slow')", False),
+        ("TIMES[type(self.jobs)].append(self.elapsed)", False),
+        ("CLIENT.labels(self.jobs).set(self.elapsed)", False),
+        ("self.jobs.value += self.elapsed", True),
+        ("self.jobs.value = self.created", True),
+        ("if self.elapsed > 1: raise TimeoutError", True),
+    ],
+)
+def test_a_timer_gets_a_warning_only_if_it_affects_the_command(load: Load, exit: str, is_mistake: bool) -> None:
+    assert bool(timer_warnings(load, "with Timer(self):\n    self.value = 1", exit)) == is_mistake
+
+
+@pytest.mark.parametrize(
+    ("body", "is_mistake"),
+    [
+        ("with Timer() as timer:\n    pass\nlog.info('%s', timer.elapsed)", False),
+        ("with Timer() as timer:\n    pass\nself.value = timer.elapsed", True),
+        ("with Timer():\n    self.value = time.time()", True),
+        ("with measured(key):\n    self.value = 1", False),
+        ("start = time.time()\nDEADLINES['total'] += time.time() - start", False),
+        ("DEADLINES[key] = time.time() + 60", True),
+        ("TIMES[key].append(uuid4())", True),
+        ("CLIENT.gauge('last run', time.time())", False),
+        ("self.value = CLIENT.convert(time.time())", True),
+        ("self._note(time.time())", False),
+        ("note_once(time.time())", False),
+        ("start = time.time()\nif time.time() - start > 1:\n    self._note(key)", False),
+        ("self._keep(time.time())", True),
+        ("self._audit(time.time())", True),
+    ],
+)
+def test_metrics_and_decorated_loggers_may_read_the_clock(load: Load, body: str, is_mistake: bool) -> None:
+    assert bool(timer_warnings(load, body)) == is_mistake
+
+
+def test_a_comment_in_a_helper_silences_it_for_every_command(load: Load) -> None:
+    comments = {f"{call}\n": f"{call}  # raftify: ignore[call]\n" for call in ("time()", "counter()", "- self.start")}
+    edits = {"BODY": "with Timer(self): pass", "EXIT": "self.jobs.value += self.elapsed"}
+    assert len(calls_in(load(TIMERS, edits).Jobs)) == 3
+    assert calls_in(load(TIMERS, edits, comments).Jobs) == []
+
+
 def test_a_deep_call_graph_is_read_to_its_end(load: Load) -> None:
     chain = "".join(f"def level{number}():\n    return level{number + 1}()\n" for number in range(300))
     edit = {"def stamp():": f"{chain}def level300():\n    return time.time()\ndef stamp():"}
@@ -366,6 +517,22 @@ def test_a_class_without_source_gets_no_warning(load: Load) -> None:
     cls = desk(load, "self._keep(uuid4())")
     Path(str(sys.modules[cls.__module__].__file__)).write_text("")
     assert calls_in(cls) == []
+
+
+async def test_a_start_parses_each_of_many_files_once(
+    load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    helpers = [load(f"def helper():\n    return {number}").__name__ for number in range(40)]
+    body = "\n".join(f"{name}.helper()" for name in helpers)
+    cls = desk(load, body, {"#more": f"\nimport {', '.join(helpers)}"})
+
+    texts = []
+    parse = ast.parse
+    monkeypatch.setattr(
+        ast, "parse", lambda text, *args, **options: texts.append(text) or parse(text, *args, **options)
+    )
+    async with one_node(tmp_path, cls()):
+        assert sum(isinstance(text, str) and "def helper" in text for text in texts) == len(helpers)
 
 
 def test_alarms_activations_upgrades_and_new_parts_are_read(load: Load) -> None:
@@ -492,6 +659,18 @@ async def test_a_shared_object_or_a_lost_change_gets_one_warning(load: Load, bod
 )
 async def test_a_correct_use_of_objects_and_rows_gets_no_warning(load: Load, body: str) -> None:
     assert await warnings_after_runs(depot(load, body)) == []
+
+
+def test_a_larger_state_has_no_more_objects_tracked(load: Load) -> None:
+    body = "self.parcels = {n: Parcel() for n in range(number)}\nself.waiting = [Parcel() for _ in range(number)]"
+    replica = depot(load, body)
+
+    counts = set()
+    for number in (2_000, 20_000):
+        replica.call(type(replica.state).run, number)
+        counts.add(len(list(objects_in_state(replica.state))))
+    (count,) = counts
+    assert 1_000 < count < 12_000
 
 
 async def test_a_comment_on_a_field_silences_its_warning(load: Load) -> None:
