@@ -100,6 +100,7 @@ class Applier:
         spans: ApplySpans | None = None,
         tasks: TaskReports | None = None,
         set_notice: SetNotice = lambda *notice: None,
+        tracebacks: TracebackLog | None = None,
     ) -> None:
         self._store = store
         self._stop_on_error = stop_on_error
@@ -131,7 +132,7 @@ class Applier:
         self._run = Run(waiters)
         self._replies = Replies(node, log)
         self._error_log = ErrorLog(log)
-        self.tracebacks = TracebackLog(log)
+        self.tracebacks = tracebacks or TracebackLog(log)
         #: Exceptions raised by `apply`, by index, for local proposers.
         self.raised: dict[int, BaseException] = {}
         #: The index of each exception that was kept, and its proposer's token.

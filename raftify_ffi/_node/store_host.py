@@ -17,6 +17,7 @@ from .._apply.query_threads import QueryThreads
 from .._apply.reused_stores import reset_if_reused
 from .._apply.store_code import store_code_id
 from .._apply.thread_queries import ThreadQueries
+from .._apply.traceback_log import TracebackLog
 from .._capacity.host import resident_memory
 from .._capacity.plan import NodePlan, ShareOwner
 from .._errors import RaftError, WrongDirectory
@@ -170,6 +171,7 @@ class StoreHost:
             spans=self._spans,
             tasks=node.tasks,
             set_notice=self._reports.set_notice,
+            tracebacks=TracebackLog(node.log, set_notice=self._note_exceptions),
         )
         applier.has_started = False
         node.applier = applier
@@ -184,6 +186,11 @@ class StoreHost:
         queries_class = ThreadQueries if self.store.queries_on_thread else LoopQueries
         self._queries = queries_class(native, self.store.query, applier, node.log)
         return applier
+
+    def _note_exceptions(self, text: str) -> None:
+        """Any thread may call it. For a byte-level store, an exception is the usual answer to a malformed command."""
+        if self.machine is not None:
+            self._node.home.call_soon_threadsafe(self._reports.set_notice, "exceptions", text, False)
 
     def _on_progress(self) -> None:
         assert self.unreported is not None

@@ -19,6 +19,8 @@ class Describe(msgspec.Struct, frozen=True, tag=True):
     """A request for the release's schemas and fingerprint."""
 
     module: str
+    #: The caller's `PYTHONHASHSEED`. A worker always has one, which would suppress the warning about `hash`.
+    hash_seed: str
 
 
 class Described(msgspec.Struct):
@@ -47,6 +49,7 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     code = fingerprint_of(machine.declared, reached_files=reached_files)
     source = source_digests_of(machine.declared, reached_files=reached_files)
     release = release_of(machine.declared, code, source)
+    os.environ["PYTHONHASHSEED"] = request.hash_seed
     machine.check_calls()
     return Described(versions, file, files, release, dict(machine.facts.obstacles), alone.warnings())
 

@@ -10,10 +10,9 @@ from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
 from .._errors import Refused
 from .._model.store import Applied
-from .._util.escape import escape
 from ._alone import Alone
 from ._clock import LOG_CLOCK_START
-from ._crashes import crash_warnings
+from ._crashes import Crashes
 from ._script import Answer, Fault, Record, Request
 from ._states import State, difference, without_addresses
 from ._trace import Trace
@@ -31,10 +30,11 @@ async def replay(factory: Callable[[], Any], request: Request) -> Answer:
         return alone
 
     first = await begun()
-    plain = await _run_through(first, request, faults)
-    again = await _run_through(await begun(), request, [])
+    crashes = Crashes()
+    plain = await _run_through(first, request, faults, crashes)
+    again = await _run_through(await begun(), request, [], Crashes())
     restored = await _run_restored(await begun(), lambda: Alone(factory()), request, faults)
-    return Answer(plain, again, restored, faults, [*first.warnings(), *crash_warnings(request.steps, plain)])
+    return Answer(plain, again, restored, faults, [*first.warnings(), *crashes.warnings()])
 
 
 def _record(request: Request, number: int, outcome: str, state: State, trace: Trace | None = None) -> Record:
@@ -69,7 +69,7 @@ async def _step(alone: Alone, request: Request, number: int) -> tuple[str, BaseE
     return f"returned {alone.shown(answer)}", None, trace
 
 
-async def _run_through(alone: Alone, request: Request, faults: list[Fault]) -> list[Record]:
+async def _run_through(alone: Alone, request: Request, faults: list[Fault], crashes: Crashes) -> list[Record]:
     before = await alone.state()
     records = [_record(request, 0, "", before)]
     for number, step in enumerate(request.steps, start=1):
@@ -85,11 +85,9 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault]) -> l
                 faults.append(Fault("query", number, change))
             elif error is not None:
                 faults.append(Fault("half", number, f"{text_of(error)}\n{change}"))
-        record = _record(request, number, outcome, after, trace)
-        record.is_refused = isinstance(error, Refused)
-        if error is not None and not record.is_refused:
-            record.crash = escape(text_of(error))
-        records.append(record)
+        if step.is_listed:
+            crashes.add(step.text, error, step.command)
+        records.append(_record(request, number, outcome, after, trace))
         before = after
     return records
 

@@ -17,6 +17,7 @@ from .._bridge.recording import Recording
 from .._errors import Refused
 from .._replicated.api.nodes import LogReplay, ReplayedEntry, UnsupportedEntry
 from ._alone import Alone
+from ._crashes import Crashes
 from ._peak_memory import peak_memory, reset_peak_memory
 from ._states import State
 
@@ -78,10 +79,11 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
         done.stopped = f"the snapshot at index {request.recording.index} cannot be restored: {text_of(error)}"
         return done
 
-    await _Observer(alone, request, done).follow(replay)
+    observer = _Observer(alone, request, done)
+    await observer.follow(replay)
     if alone.machine is not None and alone.machine.has_begun:
         await alone.machine.check_shared_objects()
-    done.warnings = alone.warnings()
+    done.warnings = alone.warnings() + observer.crashes.warnings()
 
     if alone.machine is not None and not done.stopped:
         done.version, done.newest = alone.versions()
@@ -108,6 +110,7 @@ class _Observer:
         self._done = done
         self._wanted_states = set(request.states_at)
         self._outcomes = bytearray()
+        self.crashes = Crashes()
         #: The number of commands that were applied.
         self._count = 0
         #: The state after the last command but one, if the request asks for details.
@@ -172,6 +175,7 @@ class _Observer:
                 done.refused += 1
             else:
                 done.raised += 1
+                self.crashes.add(f"the command at index {entry.index}", entry.error)
                 done.first_raised = done.first_raised or (entry.index, text)
         self._outcomes += hashlib.blake2b(outcome, digest_size=8).digest()
 

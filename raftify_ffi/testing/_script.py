@@ -63,6 +63,8 @@ class Step(msgspec.Struct, frozen=True):
     path: bytes = b""
     #: The name of a command with that of its class; empty for a query.
     command: str = ""
+    #: False for a query that `check` has added. The application may never run it on such a state.
+    is_listed: bool = True
 
 
 class Request(msgspec.Struct, frozen=True, tag=True):
@@ -92,9 +94,6 @@ class Record(msgspec.Struct):
     #: The whole state. Like `moments`, it is only set in the detailed record.
     places: dict[str, str] = {}
     moments: list[Moment] = []
-    is_refused: bool = False
-    #: The exception that the step raised, unless it was a `Refused`.
-    crash: str = ""
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -153,7 +152,7 @@ def _queries_alone(
         query = getattr(kind, name, None)
         if isinstance(query, Query) and (name, b"" if path is None else path.data) not in named:
             try:
-                yield make(Call(query, (), {}, path))
+                yield msgspec.structs.replace(make(Call(query, (), {}, path)), is_listed=False)
             except InvalidArgument:
                 continue  # it needs arguments
 

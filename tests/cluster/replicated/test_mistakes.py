@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Raft
+from raftify_ffi import ApplyError, Raft
 from support.harness import QUICK_ELECTIONS, free_addrs, quick_config
 from support.polling import until
 from support.replicated.releases import Load
@@ -23,6 +23,9 @@ class Desk(Replicated):
     @command
     def open(self) -> None:
         self.ids.append(uuid4())
+    @command
+    def close(self) -> None:
+        self.ids.pop()
 """
 REPLAY = "the same release has replayed the log to another state: Desk.ids differs"
 
@@ -46,6 +49,21 @@ async def test_status_and_health_name_a_call_before_the_first_write(
             assert "Desk.open calls uuid.uuid4()" in done.stdout
 
     assert caplog.text.count("Use self.raft.random.uuid4()") == 1
+
+
+async def test_status_and_health_name_an_exception(load: Load, tmp_path: Path) -> None:
+    module = load(PROGRAM)
+    (addr,) = free_addrs(1)
+    async with build(module, addr, tmp_path) as raft:
+        await raft.wait_for(ready=True)
+        with pytest.raises(ApplyError):
+            await raft.call(module.Desk.close)
+        await until(lambda: "IndexError" in (raft.status.store_notice or ""))
+        for command in ("status", "health"):
+            done = await asyncio.to_thread(raftify_cli, tmp_path, command, addr)
+            assert done.returncode == 0
+            assert f"a command raised IndexError in {module.__file__}:" in done.stdout
+            assert "Desk.open calls uuid.uuid4()" in done.stdout
 
 
 @pytest.mark.parametrize(

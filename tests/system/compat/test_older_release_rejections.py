@@ -68,6 +68,7 @@ os._exit(0)
 """
 
 
+@pytest.mark.prints_traceback("a command raised")
 def test_a_log_with_errors_that_commands_caused_themselves_replays(tmp_path):
     program = [sys.executable, "-c", PROGRAM, *free_addrs(1)]
     commands = ["connection", "refusal", "executor", "warning", "digits", "valid"]

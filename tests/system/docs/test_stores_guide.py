@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Applied, ApplyError, Raft
+from raftify_ffi import Applied, ApplyError, Raft, Refused
 from raftify_ffi.testing import RaftClusters
 from support.harness import free_addrs, one_node, quick_config
 from support.locations import ROOT
@@ -64,7 +64,7 @@ def test_a_lock_is_held_by_one_until_it_is_released_or_its_time_is_over(saved: d
     for index, (when, command, answer) in enumerate(story, start=101):
         assert json.loads(locks.apply(told(command), Applied(index, 1, when))) == answer, command
         locks = copy_of(locks)
-    with pytest.raises(ValueError, match="neither"):
+    with pytest.raises(Refused, match="neither"):
         locks.apply(told(["steal", "scanner", "b", 0]), Applied(200, 1, 91))
 
 

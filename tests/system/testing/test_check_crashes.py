@@ -30,6 +30,10 @@ class Hotel(Timed):
         del self.payments[booking]
 
     @command
+    def forget(self, booking: int) -> None:
+        del self.payments[booking]  # raftify: ignore[exception]
+
+    @command
     def refund(self) -> None:
         raise Refused("no refunds")
 
@@ -40,13 +44,14 @@ class Hotel(Timed):
     async def on_alarm(self, name: str) -> None: ...
 
 
-def test_only_a_command_that_crashes_and_never_succeeds_gets_a_warning() -> None:
+def test_each_place_gets_one_warning_that_names_a_command_that_never_succeeds() -> None:
     calls = [(Hotel.cancel, 1), (Hotel.book, 1), (Hotel.pay, 2), (Hotel.pay, 3), (Hotel.cancel, 1), call(Hotel.refund)]
     with pytest.warns(CheckWarning) as caught:
-        check(Hotel, calls)
+        check(Hotel, [*calls, (Hotel.forget, 1)])
 
-    handler, crash = (str(warning.message) for warning in caught)
+    handler, exception, crash = (str(warning.message) for warning in caught)
     assert "Hotel.on_alarm is async" in handler
+    assert exception.startswith(f"hotel.cancel(1) raised KeyError: 1 (in {__file__}:")
     assert crash.startswith("no call of Hotel.pay succeeded") and "hotel.pay(2) raised KeyError: 2" in crash
     assert {warning.filename for warning in caught} == {__file__}
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftify_ffi import Raft
+from raftify_ffi import ApplyError, Raft
 from raftify_ffi.testing import CheckWarning, call, check
 from support.harness import QUICK_ELECTIONS, free_addrs, quick_config
 from support.replicated.releases import Load
@@ -32,14 +32,28 @@ class Depot(Replicated):
     def share(self) -> None:
         self.rows[1].append(1)
         self.left = self.right
+    @command
+    def find(self, name: str) -> int:
+        return self.left[hash(name) % 2]
 """
-PROBLEMS = ["Depot.stamp calls time.time()", "changed a row of Depot.rows", "in both Depot.left and Depot.right"]
+PROBLEMS = [
+    "Depot.find calls hash()",
+    "Depot.stamp calls time.time()",
+    "changed a row of Depot.rows",
+    "in both Depot.left and Depot.right",
+    "raised IndexError: list index out of range (in ",
+]
+
+
+@pytest.fixture(autouse=True)
+def _hashes_are_salted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
 
 
 def test_check_issues_warnings_and_passes(load: Load) -> None:
     depot = load(PROGRAM).Depot
     with pytest.warns(CheckWarning) as caught:
-        check(depot, [call(depot.share)])
+        check(depot, [call(depot.share), call(depot.find, "lamp")])
 
     assert len(caught) == len(PROBLEMS)
     for problem, warning in zip(PROBLEMS, caught):
@@ -53,6 +67,8 @@ async def test_rehearse_prints_warnings_and_passes(tmp_path: Path) -> None:
     async with Raft.build(1, free_addrs(1)[0], depot(), config) as raft:
         await raft.wait_for(ready=True)
         await raft.call(depot.share)
+        with pytest.raises(ApplyError):
+            await raft.call(depot.find, "lamp")
 
     done = await asyncio.to_thread(raftify_cli, tmp_path, "rehearse", "node-1", "--store", "rehearsed_depot:Depot")
     assert done.returncode == 0, done.stderr

@@ -12,6 +12,7 @@ from raftify_ffi import ApplyError, Overloaded, RaftServiceClient, Refused, Repl
 from raftify_ffi._apply.traceback_log import INTERVAL_S, MAX_PER_INTERVAL, MAX_PLACES, TracebackLog
 from raftify_ffi._ffi.logs import NodeLog
 from support.harness import one_node
+from support.polling import until
 
 
 class Shop(Replicated):
@@ -33,6 +34,10 @@ class Shop(Replicated):
         if is_first:
             json.loads(text)
         json.loads(text)
+
+    @command
+    def drop(self, coupon: str) -> None:
+        del self.coupons[coupon]  # raftify: ignore[exception]
 
     @command
     def take(self) -> int:
@@ -97,6 +102,22 @@ async def test_a_wrong_result_names_its_method_and_only_a_command_was_applied(
 
     take, peek = tracebacks(caplog)
     assert "(in Shop.take)" in take.getMessage() and "(in Shop.peek)" in peek.getMessage()
+
+
+async def test_the_status_names_each_place_that_is_not_silenced_but_no_data(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with one_node(tmp_path, Shop()) as raft:
+        for method in (Shop.drop, Shop.redeem, Shop.discount):
+            await fail(raft.call(method, "secret"))
+        await until(lambda: "a query raised" in (raft.status.store_notice or ""))
+        status = raft.status
+
+    assert status.store_alarm is None
+    assert status.store_notice.startswith(f"warning: a command raised KeyError in {__file__}:")
+    assert status.store_notice.count("KeyError") == len(tracebacks(caplog)) == 2
+    assert "secret" not in status.store_notice
+    assert "`# raftify: ignore[exception]`" in caplog.text
 
 
 def raised_in(file: str, error: Exception) -> Exception:
