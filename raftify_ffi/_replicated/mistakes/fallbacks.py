@@ -173,7 +173,7 @@ class Parameters:
     """The parameters of one function."""
 
     def __init__(self, tree: ast.FunctionDef | ast.Lambda, nodes: list[ast.AST]) -> None:
-        """`nodes` are those of the whole function."""
+        """`nodes` lists every node in the function."""
         self._positional = [one.arg for one in (*tree.args.posonlyargs, *tree.args.args)]
         self._named = {one.arg for one in _named(tree.args)}
         self._kwargs = tree.args.kwarg

@@ -116,7 +116,7 @@ class LoggedValues:
     def _logged_in_statement(
         self, statement: ast.Expr | ast.Assign | ast.AugAssign, nodes: list[ast.AST], scope: Scope, depth: int
     ) -> list[ast.AST]:
-        """`nodes` are those of the whole function."""
+        """`nodes` lists every node in the function."""
         if isinstance(statement, ast.Expr):
             if is_logging(statement.value, scope):
                 return nodes_in(statement)

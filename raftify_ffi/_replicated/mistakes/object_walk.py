@@ -61,7 +61,7 @@ def objects_in_state(state: Any) -> Iterator[tuple[Place, Any]]:
 
 
 def objects_within(values: Iterable[Any]) -> Iterator[Any]:
-    """Yields these objects, and those that they contain."""
+    """Yields these objects and their contents."""
     groups = _walk(Place("", object, ""), list(values), _MAX_OBJECTS, _MAX_OBJECTS)
     return chain.from_iterable(group.objects for group in groups)
 

@@ -79,7 +79,7 @@ def is_client_of_library(value: Any, own_packages: Container[str]) -> bool:
 
 
 def durations_in(statement: ast.AST, nodes: list[ast.AST]) -> list[ast.AST]:
-    """Returns the differences in a statement, and the variables that hold one. `nodes` are those of its function."""
+    """Returns the differences in a statement, and the variables that hold one. `nodes` lists the function's nodes."""
     names: set[str] = set()
 
     def is_duration(node: ast.AST) -> bool:
