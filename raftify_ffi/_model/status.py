@@ -233,7 +233,7 @@ class Status:
     #: A problem that the store reports, and that makes the cluster unhealthy. For SQL, it names a transaction that has
     #: blocked other writers for longer than `write_timeout`, or a write-ahead log that another process has pinned.
     store_alarm: str | None = None
-    #: The random id that the cluster got when it was bootstrapped or restored. Nodes up to 0.4.0 do not report it.
+    #: The random id that the cluster got when it was bootstrapped or restored. None if the node does not report it.
     cluster: str | None = None
     #: The background tasks that keep failing. They make the cluster unhealthy, although the node may serve requests.
     failing_tasks: tuple[FailingTask, ...] = ()

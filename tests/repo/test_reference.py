@@ -4,7 +4,8 @@ import dataclasses
 import re
 import runpy
 
-from raftify_ffi import Status
+import raftify_ffi
+from raftify_ffi import Status, kit
 from support.locations import ROOT
 
 GENERATOR = runpy.run_path(str(ROOT / "tools" / "generate_reference.py"))
@@ -49,3 +50,20 @@ def test_raftify_py_methods_come_last() -> None:
         "prepare_member_bootstrap_ready",
         "member_bootstrap_ready",
     ]
+
+
+def test_every_blocking_class_has_an_entry_or_names_the_members_that_differ() -> None:
+    folder = ROOT / "docs" / "reference" / "api"
+    entries = "".join(page.read_text(encoding="utf-8") for page in folder.glob("*.md"))
+    table = (folder / "blocking.md").read_text(encoding="utf-8")
+    # A class continues in the rows whose first cells are empty.
+    rows = re.findall(r"^\| `(\w+)` \| \[?`(\w+)`(.*(?:\n\| \|.*)*)", table, re.MULTILINE)
+    modules = {name: module for module in (raftify_ffi, kit) for name in module.__all__}
+
+    without_entry = {name for name in modules if name.startswith("Blocking") and f"### `{name}`" not in entries}
+    assert {name for name, _, _ in rows} == without_entry
+
+    for name, mirrored, differences in rows:
+        members = set(dir(getattr(modules[name], name))) - set(dir(getattr(modules[mirrored], mirrored)))
+        missing = [member for member in members if not member.startswith("_") and f"`{member}`" not in differences]
+        assert not missing, f"only {name} has {missing}, so add them to its row in blocking.md"
