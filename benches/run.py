@@ -4,6 +4,7 @@ alternating windows.
     make bench BENCH="[--only 128x1,128x256] [--windows 5] [--secs 1] [--warm 0] [--nodes 3] [--reads] [DRIVER...]"
     make bench BENCH="--records [--inflight 1,256] [--windows 5] [DRIVER...]"
     make bench BENCH="--archive [--windows 5]"
+    make bench BENCH="--atomic"
 
 A driver is one of ours, one for another library, or a folder with a program `node` (README.md). Figures are medians
 over the windows. The parentheses show ratios to the first driver in the same rounds: their median and interquartile
@@ -22,6 +23,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+import atomic
 import records
 from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
@@ -156,6 +158,9 @@ def main() -> int:
         "--records", action="store_true", help="only the calls with an order, which a run without drivers includes"
     )
     parser.add_argument(
+        "--atomic", action="store_true", help="only the cost of atomic classes, which a run without drivers includes"
+    )
+    parser.add_argument(
         "--inflight",
         type=lambda text: [positive(number) for number in text.split(",")],
         default=[1, 256],
@@ -170,6 +175,11 @@ def main() -> int:
             parser.error(f"{name} stores only orders; add --records")
     if args.reads and {"c", *LOOKUPS}.isdisjoint(args.drivers or DEFAULT):
         parser.error(f"--reads needs one of these drivers: c, {', '.join(LOOKUPS)}")
+    if args.atomic or not (args.drivers or args.archive or args.records):
+        atomic.measure()
+    if args.atomic:
+        return 0
+
     shutil.rmtree(DATA, ignore_errors=True)
     DATA.mkdir(parents=True)
     try:

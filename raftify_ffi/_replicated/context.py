@@ -140,6 +140,8 @@ class _Running(threading.local):
     assigned_tables: Any = None
     #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
     row_log: Any = None
+    #: The changes of the running transaction, if the class is atomic (`table/changes.py`).
+    changes: Any = None
 
 
 RUNNING: Final = _Running()
@@ -171,7 +173,7 @@ class MomentAlone(Moment):
 
     __slots__ = ()
 
-    def _bound(self, function: Callable[..., Any], state: object) -> Callable[..., Any]:
+    def _bound(self, function: Callable[..., Any], state: Any) -> Callable[..., Any]:
         method = function.__get__(state)
         if self._entry is not None:
             return method  # type: ignore[no-any-return]
@@ -182,7 +184,7 @@ class MomentAlone(Moment):
             self.index, self.now, self._entry = self.index + 1, max(self.now, time.time()), b""
             before, RUNNING.moment = RUNNING.moment, self
             try:
-                return method(*arguments, **named)
+                return state.__raftify_call__(function, arguments, named)
             finally:
                 self._entry, RUNNING.moment = None, before
 

@@ -9,6 +9,8 @@ A leader's first report includes the time since its predecessor's last one (`_no
 from __future__ import annotations
 
 import copy
+import functools
+import inspect
 import math
 from collections.abc import Callable, Iterable, Iterator, Sized
 from datetime import timedelta
@@ -20,10 +22,12 @@ from msgspec import Meta
 from .._apply.faults import is_node_fault
 from .._capacity.ledger import Account, text_size
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
+from .context import RUNNING, MomentAlone
 from .definition.format_markers import Derived, Removed, internal_from
-from .definition.interface import Interface
+from .definition.interface import ALARM_HANDLER, Interface
 from .definition.methods import command
-from .definition.replicated import Replicated
+from .definition.replicated import Replicated, versions_of
+from .definition.transactions import transactions_of
 from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT
 from .restored import lost_in
 from .table.byte_table import ByteTable
@@ -42,11 +46,21 @@ def _due_key(time: float, name: str) -> bytes:
     return encode_float(time) + encode_text(name)
 
 
+def _postpone(change: Callable[..., None], name: str, *arguments: float) -> None:
+    """Leaves a change of an alarm to the end of the transaction. It must not fail there."""
+    if not isinstance(name, str):
+        raise TypeError(f"the name of an alarm must be a str, not {type(name).__name__}; convert it with str(…)")
+    plain_name = name.encode().decode()  # a snapshot holds neither a subclass nor a lone surrogate
+    RUNNING.changes.postponed.append(functools.partial(change, plain_name, *arguments))
+
+
 @lost_in(2, "heap")
 class Alarms(Replicated):
     """The named, one-shot alarms of a `Timed` object."""
 
     _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh", "times")
+    #: A transaction changes the alarms when it commits. Undoing a change would have to rebuild the order of a whole dict.
+    _JOINS_TRANSACTIONS: ClassVar[bool] = True
 
     #: The total elapsed seconds, and the leader's last time report: its term, and the seconds counted in that term.
     passed: float
@@ -74,6 +88,10 @@ class Alarms(Replicated):
 
     def set(self, name: str, seconds: Duration) -> None:
         """Sets an alarm to fire once after `seconds`. Replaces any alarm of the same name."""
+        if RUNNING.changes is not None:
+            _postpone(self.set, name, self._seconds(seconds))
+            return
+
         if type(seconds) is not float:
             self.cancel(name)  # even if the duration is invalid
             seconds = self._seconds(seconds)
@@ -110,6 +128,10 @@ class Alarms(Replicated):
         for a handler that checks the time and sets the alarm again if necessary, such as for a date or a fixed
         interval.
         """
+        if RUNNING.changes is not None:
+            _postpone(self.set_early, name, self._seconds(seconds))
+            return
+
         self.cancel(name)
         self._schedule(name, self.passed + max(0.0, self._seconds(seconds)))
         self._account.charge("", _ALARM_BYTES)
@@ -121,6 +143,10 @@ class Alarms(Replicated):
 
     def cancel(self, name: str) -> None:
         """Cancels the alarm, if it is set."""
+        if RUNNING.changes is not None:
+            _postpone(self.cancel, name)
+            return
+
         if self.fresh.pop(name, None) is not None:
             self._account.charge("", -_ALARM_BYTES - text_size(name))
         if (time := self.times.pop(name, None)) is not None:
@@ -246,6 +272,13 @@ class Timed(Replicated):
     def __init__(self) -> None:
         self.alarms = Alarms()
 
+    if not TYPE_CHECKING:  # hidden so that type checkers see the keywords of `Replicated`
+
+        def __init_subclass__(cls, **keywords):
+            super().__init_subclass__(**keywords)
+            if cls.__raftify__.atomic_since is not None:
+                _wrap_alarm_handler(cls)
+
     def _own_alarms(self) -> OwnAlarms | None:
         return None
 
@@ -265,24 +298,53 @@ class Timed(Replicated):
     @command(frees_space=True)
     def pass_time(self, term: int, at: Annotated[float, Meta(ge=0)], seen: int) -> None:
         """Advances the clock of the alarms. Only the leader proposes this command."""
-        self.alarms.pass_time(term, at, seen)
-        if (own := self._own_alarms()) is not None and term == self.raft._term:
-            own.start(self.alarms.passed, seen)
-        failure: Exception | None = None
-        chars_left = self._max_alarm_chars()
-        for _ in range(MAX_ALARMS_PER_COMMAND):
-            if (name := self.alarms.ringing()) is None and (own is None or (name := own.ringing()) is None):
-                break
-            try:
-                self.on_alarm(name)
-            except Exception as error:
-                if is_node_fault(error):
-                    raise  # the command is applied again at the next start
-                failure = failure or error  # the remaining alarms still fire
-            if (chars_left := chars_left - len(name)) <= 0:
-                break
-        if failure is not None:
-            raise failure
+        if RUNNING.changes is None:
+            _fire_alarms(self, term, at, seen, self.on_alarm)
+            return
+
+        def handle(name: str) -> None:
+            where = f"{type(self).__name__}.{ALARM_HANDLER}"
+            transactions.run(where, self, lambda state: state.on_alarm(name))
+
+        transactions = transactions_of(versions_of(type(self))[self.raft.version].layout)
+        transactions.run_between(self, lambda: _fire_alarms(self, term, at, seen, handle))
+
+
+def _fire_alarms(timed: Timed, term: int, at: float, seen: int, handle: Callable[[str], None]) -> None:
+    timed.alarms.pass_time(term, at, seen)
+    if (own := timed._own_alarms()) is not None and term == timed.raft._term:
+        own.start(timed.alarms.passed, seen)
+    failure: Exception | None = None
+    chars_left = timed._max_alarm_chars()
+    for _ in range(MAX_ALARMS_PER_COMMAND):
+        if (name := timed.alarms.ringing()) is None and (own is None or (name := own.ringing()) is None):
+            break
+        try:
+            handle(name)
+        except Exception as error:
+            if is_node_fault(error):
+                raise  # the command is applied again at the next start
+            failure = failure or error  # the remaining alarms still fire
+        if (chars_left := chars_left - len(name)) <= 0:
+            break
+    if failure is not None:
+        raise failure
+
+
+def _wrap_alarm_handler(cls: type[Timed]) -> None:
+    """Makes `on_alarm` a transaction when a test calls it directly. One with `@command` already is."""
+    handler = inspect.getattr_static(cls, ALARM_HANDLER)
+    if not inspect.isfunction(handler) or inspect.isgeneratorfunction(handler) or inspect.iscoroutinefunction(handler):
+        return
+
+    @functools.wraps(handler)
+    def on_alarm(self: Timed, *arguments: Any, **named: Any) -> Any:
+        if type(self.raft) is MomentAlone:
+            return self.raft._bound(handler, self)(*arguments, **named)
+        return handler(self, *arguments, **named)
+
+    if handler.__code__ is not on_alarm.__code__:  # it is not inherited from an atomic class
+        setattr(cls, ALARM_HANDLER, on_alarm)
 
 
 def timed_parts(interface: Interface) -> list[tuple[str, ...]]:

@@ -22,6 +22,8 @@ from .signature import Signature
 
 #: The optional key of a state's head that corrects the entries of `commands`.
 _EXACT_COMMANDS: Final = "exact_commands"
+#: Releases up to 0.7.0 ignore the key `atomic` of a head. This entry in its `commands` makes them reject the state.
+_ATOMIC_ENTRY: Final = "atomic=True"
 
 
 def hash_of(interface: Interface) -> bytes:
@@ -79,6 +81,8 @@ def written_description(interface: Interface) -> dict[str, Any]:
     if older := _commands_in_0_2_0(interface):
         description[_EXACT_COMMANDS] = {name: description["commands"][name] for name in sorted(older)}
         description["commands"] |= older
+    if interface.is_atomic:
+        description["commands"][_ATOMIC_ENTRY] = "() -> None"
     return description
 
 
@@ -86,6 +90,8 @@ def read_description(head: dict[str, Any], interface: Interface) -> dict[str, An
     """Returns a state's head with exact commands, for comparison with `interface.described()`."""
     exact = interface.described()["commands"]
     commands = head["commands"]
+    if head.get("atomic") and isinstance(commands, dict):
+        commands = {name: text for name, text in commands.items() if name != _ATOMIC_ENTRY}
     if _EXACT_COMMANDS in head:
         return head | {"commands": commands | head[_EXACT_COMMANDS]}
     same = [name for name, text in _commands_in_0_2_0(interface).items() if commands.get(name) == text]

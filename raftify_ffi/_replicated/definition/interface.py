@@ -43,6 +43,7 @@ class Interface:
         self.version = version
         self.layout = layout
         self.format = format or NEWEST_FORMAT
+        self.is_atomic = layout.is_atomic_in(version)
         #: The names of the object's attributes.
         self.attributes = layout.attributes
         places = {one.name: one for one in rows(name, layout, self.format)}
@@ -118,12 +119,15 @@ class Interface:
         fields = {name: field.kind.text for name, field in self.fields.items()}
         fields |= {name: part.text for name, part in self.parts.items()}
         commands = self.commands | self.part_commands
-        return {
+        description: dict[str, Any] = {
             "class": self.name,
             "version": self.version,
             "fields": dict(sorted(fields.items())),
             "commands": {name: signature.text for name, signature in sorted(commands.items())},
         }
+        if self.is_atomic:  # other classes keep their hashes
+            description["atomic"] = True
+        return description
 
 
 def in_format(interfaces: dict[int, Interface], format: int) -> dict[int, Interface]:

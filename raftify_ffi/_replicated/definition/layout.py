@@ -70,6 +70,8 @@ class Layout:
     hooks: dict[int, list[Callable[[Any], None]]]
     #: Whether `on_alarm` has a `@command` without `name=` or `since=`, which may only mark a change to it.
     marks_alarm_handler: bool
+    #: The first version whose commands are transactions, or None if the class is not atomic.
+    atomic_since: int | None
     #: The names of an object's attributes, in every version.
     attributes: frozenset[str] = field(init=False)
 
@@ -88,6 +90,9 @@ class Layout:
         older.parts = {name: part.at(version) for name, part in self.parts.items() if name not in later}
         older.commands = {name: signature.at(version, kinds) for name, signature in self.commands.items()}
         return older
+
+    def is_atomic_in(self, version: int) -> bool:
+        return self.atomic_since is not None and version >= self.atomic_since
 
     def create_parts(self, version: int, state: Any) -> Iterator[None]:
         """Creates the parts that this version adds, in steps, and in the context of the entry that activates it."""

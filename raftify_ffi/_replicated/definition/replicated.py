@@ -28,11 +28,13 @@ from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attribut
 from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
+from .atomic_classes import check_atomic_fields, first_atomic_version
 from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
 from .layout import Layout, Marked, Part, needs_no_arguments, rows
 from .methods import ACTIVATION_VERSION, Command, Method
 from .signature import Signature, analyze_type_of
+from .transactions import transactions_of
 from .upgrades import check_upgrade, lowest_version
 
 T = TypeVar("T")
@@ -48,6 +50,8 @@ class Declared(NamedTuple):
     version: int
     before: type[Any] | None
     activate: str | None
+    #: The first version whose commands are transactions, also by inheritance. None if the class is not atomic.
+    atomic_since: int | None
     #: The local names of the function in which the class was defined.
     names: dict[str, Any]
     #: The layout of the class and its interfaces by version, including those of older classes. Both are empty until the
@@ -190,10 +194,16 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     initial = _class_defaults(cls, [name for name in fields if name not in special])
     hooks = _hooks_of(cls)
     marks |= {version: f"{cls.__name__}.{functions[0].__name__}" for version, functions in hooks.items()}
-    return Layout(
+    atomic_since = cls.__raftify__.atomic_since
+    if atomic_since is not None and atomic_since > 1:
+        marks[atomic_since] = f"`atomic=` of {cls.__name__}"
+    layout = Layout(
         fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables, initial, changes, hooks,
-        _marks_alarm_handler(cls),
+        _marks_alarm_handler(cls), atomic_since,
     )  # fmt: skip
+    if atomic_since is not None:
+        check_atomic_fields(cls, layout)
+    return layout
 
 
 def _hooks_of(cls: type[Any]) -> dict[int, list[Callable[[Any], None]]]:
@@ -255,6 +265,11 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
         raise TypeError(
             f"{where}: a part uses the version of its enclosing class; remove version=, before= and activate= from "
             f"{kind}"
+        )
+    if declared.atomic_since is not None:
+        raise TypeError(
+            f"{where}: {kind} is atomic, so it cannot be a part; move its fields and commands into the enclosing class, "
+            f"or remove atomic= from {kind}"
         )
     if not layout.attributes:
         raise TypeError(
@@ -365,6 +380,9 @@ class Replicated:
       version, also when the log is replayed. Fields whose types are equal or wider are then carried over, and
       `upgrade(old)` sets the others.
     - `activate="auto"`: activates the new version as soon as every member reports that it supports it.
+    - `atomic=True`: makes every command a transaction. An exception undoes the command, and a table's row that it
+      changes in place is stored. The fields must be tables or immutable values. Subclasses inherit this. For a class
+      that is already deployed, write `atomic=Since(2)`.
 
     Example:
         ```python
@@ -393,6 +411,7 @@ class Replicated:
         version: int = 1,
         before: type[Any] | None = None,
         activate: str | None = None,
+        atomic: bool | additions.Since | None = None,
         **more: Any,
     ) -> None:
         super().__init_subclass__(**more)
@@ -410,13 +429,14 @@ class Replicated:
             _check_before(cls, name, version, before)
         if RESERVED_ATTRIBUTE in cls.__dict__:
             raise _ours(cls)
+        atomic_since = first_atomic_version(cls, atomic)
         for attribute, method in _methods_of(cls).items():
             if method.owner is None:
                 method.owner = cls
             else:
                 setattr(cls, attribute, method.of(cls))
         # Types defined in the enclosing function are only visible there.
-        cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {}, set())
+        cls.__raftify__ = Declared(name, version, before, activate, atomic_since, enclosing_names(), [], {}, set())
         # Applications get their errors now. The library's own classes have none, and are inspected on first use.
         if cls.__module__.startswith("raftify_ffi."):
             return
@@ -436,6 +456,22 @@ class Replicated:
         """The context of the running command, which is identical on every node: `now`, `index` and `random`."""
         moment: Moment = self.__dict__[RESERVED_ATTRIBUTE]
         return moment
+
+    def __raftify_call__(self, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        """Runs a command that is called without a node. In an atomic class, it gets and returns copies, as on a node."""
+        since = self.__raftify__.atomic_since
+        if since is None or self.raft.version < since:
+            return function(self, *arguments, **named)
+
+        layout = layout_of(type(self))
+        transactions = transactions_of(layout)
+        for signature in layout.commands.values():
+            if signature.function is function:
+                data = signature.write(arguments, named)
+                return signature.result(transactions.run(signature.where, self, signature.run, data))
+
+        where = f"{type(self).__name__}.{function.__name__}"
+        return transactions.run(where, self, lambda state: function(state, *arguments, **named))
 
     def _finish_loading(self) -> Iterator[None]:
         """Builds `Derived` attributes in short steps, after the whole state has been read. An override must call this

@@ -261,6 +261,8 @@ class Signature:
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             # A command's text is its outcome, so it must not change.
             subject = f"{self.where} is a query, and its" if RUNNING.asks else f"{self.where} was applied, but its"
+            if RUNNING.changes is not None:
+                subject = f"{self.where} was undone, because its"
             text = f"{subject} return value ({type(value).__name__}) does not match its return annotation: {error}"
             raise blame(self.where, TypeError(text)) from None
 

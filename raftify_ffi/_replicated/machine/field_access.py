@@ -15,6 +15,7 @@ from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attribut
 from ..definition.interface import Interface
 from ..definition.methods import Method
 from ..definition.replicated import Replicated, reports_assignments
+from ..table.changes import outside_transaction
 from .assigned_tables import AssignedTables
 from .undo_log import UndoLog
 
@@ -132,7 +133,7 @@ class FieldAccess:
                         pass
                     used |= names
                 RUNNING.drafts = self._drafts  # rows get the same bytes on any thread
-                self.tables.convert_now(owner, names)
+                outside_transaction(self.tables.convert_now, owner, names)
             finally:
                 RUNNING.drafts = own_drafts
                 self._is_in_method = True

@@ -34,6 +34,7 @@ from ..definition.interface import Interface, in_format
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
 from ..definition.replicated import Replicated, versions_of
 from ..definition.signature import Signature, wrong_call
+from ..definition.transactions import transactions_of
 from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
 from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
@@ -274,6 +275,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         name_at, signature_at = dispatcher.name_offset, dispatcher.by_prefix.get
         has_inactive = self._has_inactive
         is_shared = has_inactive or bool(self.interface.parts)
+        transactions = transactions_of(self.interface.layout) if self.interface.is_atomic else None
         row_check = self._row_check
         watches_rows = row_check.has_tables and not has_inactive  # a row does not store its inactive fields
 
@@ -306,7 +308,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 if command not in row_check.finished:
                     RUNNING.row_log = row_check.log
             try:
-                answer = signature.run(state, arguments)
+                if transactions is None:
+                    answer = signature.run(state, arguments)
+                else:
+                    answer = transactions.run(signature.where, state, signature.run, arguments)
             except BaseException as error:
                 self._command_raised(signature, error)
                 raise
@@ -322,7 +327,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 self.findings.add(row_check.after_command(command, state))
             if moment._changed is not None:
                 self.watched.ran(signature)
-            if len(attributes) != self._attributes and (strays := self._remove_undeclared()):
+            if len(attributes) != self._attributes and (strays := self._remove_undeclared()) and transactions is None:
                 name, kind = strays[0], type(state).__name__
                 text = f"{signature.where} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
                 raise blame(signature.where, AttributeError(text))

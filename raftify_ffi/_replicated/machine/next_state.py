@@ -15,6 +15,7 @@ from ..codec.stepwise import Steps, converted_items
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
 from ..definition.interface import Interface
 from ..definition.layout import Layout
+from ..definition.transactions import run_in_activation
 from ..definition.upgrades import carry_over_of, has_upgrade
 from ..formats import (
     ASSIGNED_TABLE_FORMAT,
@@ -126,6 +127,8 @@ class NextState:
     def _call(self, method: Callable[..., None], owner: Any, *arguments: Any) -> None:
         """Calls a method of the application, and notes which attributes it uses."""
         before = attributes_of(owner).copy()
+        if self._new.is_atomic:
+            method = partial(run_in_activation, method)
         if self._postpones_tables:
             RUNNING.assigned_tables = self._access.tables
         try:

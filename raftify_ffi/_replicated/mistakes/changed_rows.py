@@ -28,7 +28,7 @@ class RowCheck:
             table.where: (cls, name)
             for _, cls, layout in interface.owners()
             for name, table in layout.tables.items()
-            if issubclass(table.cls, Table) and table.has_mutable_rows
+            if issubclass(table.cls, Table) and table.has_mutable_rows and not interface.is_atomic
         }
         self.has_tables = bool(self._fields)
         self.log = RowLog()
@@ -105,7 +105,8 @@ def _changed_data(use: RowUse) -> bytes | None:
 def _finding(command: str, where: str, name: str) -> Finding:
     problem = f"{command} changed a row of {where} without assigning it again, so the change was not stored"
     advice = (
-        f"A Table holds copies of its values. After the change, write `self.{name}[key] = row`. If it should not be "
-        "stored, change a copy of the row instead"
+        "Declare the class with `atomic=True`, which stores such changes, or with `atomic=Since(…)` in a new version if "
+        f"it is deployed. Otherwise write `self.{name}[key] = row` after the change. If it should not be stored, change "
+        "a copy of the row instead"
     )
     return Finding(Check.ROW, where, problem, advice, f"the declaration of {where}")

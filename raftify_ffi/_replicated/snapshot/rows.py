@@ -245,7 +245,8 @@ class Reading:
         self.interface = self.interface.in_format(theirs["format"])
         mine, theirs = self.interface.described(), read_description(theirs, self.interface)
         recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)
-        if any(mine[key] != theirs[key] for key in mine) or any(renumbered(recorded, enums_of(self.interface))):
+        differs = any(mine.get(key) != theirs.get(key) for key in (*mine, "atomic"))
+        if differs or any(renumbered(recorded, enums_of(self.interface))):
             raise self._mismatch(theirs)
         return theirs
 

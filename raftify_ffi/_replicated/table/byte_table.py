@@ -236,6 +236,17 @@ class ByteTable(TableBacked, Account):
         self.resize(0)
         self._changes += 1
 
+    def swap(self, other: ByteTable) -> None:
+        """Exchanges the entries of two tables, in constant time."""
+        mine, size = (self._pages, self._large, self._bounds, self._length), self.size
+        self._pages, self._large, self._bounds, self._length = other._pages, other._large, other._bounds, other._length
+        other._pages, other._large, other._bounds, other._length = mine
+
+        self.resize(other.size)
+        other.resize(size)
+        self._changes += 1
+        other._changes += 1
+
     def _pop_large(self, number: int, key: bytes) -> bytes:
         large = self._large[number].copy()
         value = large.pop(key)

@@ -25,6 +25,7 @@ from ..codec.values import Codec
 from ..context import RUNNING
 from ..formats import INACTIVE_ROW_FIELD_FORMAT
 from .byte_table import ByteTable
+from .changes import outside_transaction
 from .keys import key_codec
 from .table_dict import TableDict
 
@@ -34,6 +35,8 @@ V = TypeVar("V")
 #: The limits of a piece of a snapshot.
 PIECE_ENTRIES: Final = 1 << 9
 _PIECE_BYTES: Final = 1 << 18
+
+_encode_unchecked: Final = msgspec.msgpack.Encoder().encode
 
 #: A key, a value and their size in bytes, for a snapshot. None stands for a piece's worth of work without a result.
 Step = tuple[Any, Any, int] | None
@@ -89,6 +92,15 @@ class TableType:
             raise TypeError(f"a value of {self.where} must be a valid {self._value.text}: {error}") from None
         return bytes(memoryview(data))  # the encoder leaves up to half as much spare capacity in its result
 
+    def encode_decoded(self, value: Any, data: bytes) -> bytes:
+        """Like `encode`, for a row that has just been decoded from `data`. The two differ if an older version wrote it."""
+        try:
+            if _encode_unchecked(value) == data:
+                return data
+        except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+            pass  # `encode` supports more, such as large ints
+        return self.encode(value)
+
     def _encode_in_older_version(self, value: Any, drafts: Any) -> bytes:
         """Encodes a row as the code of the active version would (`machine/inactive_fields.py`)."""
         if drafts.format >= INACTIVE_ROW_FIELD_FORMAT:
@@ -141,6 +153,13 @@ class TableType:
 
     def convert(self, value: Any) -> TableBackedMapping[Any, Any]:
         """Returns the table to store when a value is assigned to the field."""
+        changes = RUNNING.changes
+        if changes is not None and isinstance(value, TableBackedMapping):
+            changes.before_copy(value)
+            return outside_transaction(self.convert, value)
+        if changes is not None and changes.is_migration:
+            return outside_transaction(self.convert, value)  # reading a row must give an object of the new class
+
         table, entries = self._begin_conversion(value)
         for key, item in entries:
             table[key] = item
@@ -173,6 +192,8 @@ class TableType:
         """Like `convert`, for a field that holds `old`."""
         if not isinstance(old, TableBackedMapping):
             return self.convert(value)
+        if value is old and RUNNING.changes is not None:
+            return old  # a copy would lose the rows that the transaction holds
         table = old
         if not (isinstance(value, TableDict) and value.table() is old):  # `|=` assigns the field's own dict
             old.hand_over(table := self.convert(value))

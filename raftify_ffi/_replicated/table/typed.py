@@ -6,8 +6,8 @@ from collections.abc import ItemsView, Iterator, ValuesView
 from typing import Any, TypeVar
 
 from ..context import RUNNING
-from .byte_table import end_of_prefix
-from .field import TableBackedMapping
+from .byte_table import ByteTable, end_of_prefix
+from .field import TableBackedMapping, TableType
 from .row_log import RowUse
 
 K = TypeVar("K")
@@ -18,13 +18,16 @@ class Table(TableBackedMapping[K, V]):
     """A mapping that is sorted by key, for a field of a `Replicated` class with many entries.
 
     It needs a fraction of the memory of a dict, and its snapshots hardly delay commands. Keys are `str`, `bytes`, `int`
-    or tuples of those. Values are stored encoded, so reading one returns a copy: to change it, assign it again.
+    or tuples of those. Values are stored encoded.
+
+    In a class with `atomic=True`, a command gets the same object whenever it reads a key, and changing that object
+    stores it. Queries and the commands of other classes get a copy: to change the row, a command must assign it again.
 
     You can change a table while you iterate over it. Each step returns the entry that is next at that moment.
 
     Example:
         ```python
-        class Orders(Replicated):
+        class Orders(Replicated, atomic=True):
             totals: Table[tuple[str, int], float]
 
             def __init__(self) -> None:
@@ -46,16 +49,43 @@ class Table(TableBackedMapping[K, V]):
         encoded_key = self._key(key)
         if (data := self._data.get(encoded_key)) is None:
             raise KeyError(key)
-        value: V = self._type.decode(data)
+        value: V
+        if (changes := RUNNING.changes) is not None:
+            value = changes.read(self, encoded_key, data)
+            return value
+
+        value = self._type.decode(data)
         if RUNNING.row_log is not None and self.declared and self.declared.has_mutable_rows:
             self._log_use(encoded_key, data, value, is_write=False)
         return value
 
     def __setitem__(self, key: K, value: V) -> None:
+        if (changes := RUNNING.changes) is not None:
+            changes.write(self, self._key(key), value)
+            return
+
         encoded_key, data = self._key(key), self._type.encode(value)
         self._data.put(encoded_key, data)
         if RUNNING.row_log is not None and self.declared and self.declared.has_mutable_rows:
             self._log_use(encoded_key, data, value, is_write=True)
+
+    def __delitem__(self, key: K) -> None:
+        encoded_key = self._key(key)
+        if (changes := RUNNING.changes) is not None:
+            changes.before_delete(self, encoded_key)
+        if self._data.pop(encoded_key) is None:
+            raise KeyError(key)
+
+    def clear(self) -> None:
+        """Removes all entries."""
+        if (changes := RUNNING.changes) is not None:
+            changes.before_clear(self)
+        super().clear()
+
+    def __getstate__(self) -> tuple[ByteTable, TableType | None]:
+        if (changes := RUNNING.changes) is not None:
+            changes.before_copy(self)
+        return super().__getstate__()
 
     def _log_use(self, key: bytes, data: bytes, value: V, *, is_write: bool) -> None:
         if RUNNING.row_log is not None:  # a scan may outlive its command
@@ -99,9 +129,17 @@ class Table(TableBackedMapping[K, V]):
             )
         decode_key, decode = declared.key.decode, declared.decode
         rows = self._data.scan(low, high, reverse)
+        if RUNNING.changes is not None and declared.has_mutable_rows:
+            return self._held_rows(rows)
         if RUNNING.row_log is not None and declared.has_mutable_rows:
             return self._logged_rows(rows)
         return ((decode_key(key), decode(data)) for key, data in rows)
+
+    def _held_rows(self, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
+        declared = self._type
+        for key, data in rows:
+            changes = RUNNING.changes  # a scan may outlive its command
+            yield declared.key.decode(key), declared.decode(data) if changes is None else changes.read(self, key, data)
 
     def _logged_rows(self, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
         declared = self._type

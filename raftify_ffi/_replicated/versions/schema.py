@@ -53,6 +53,7 @@ class Schema(msgspec.Struct):
     parts: list[str] = []
     #: The commands that may only be the marker of a later change to `on_alarm`.
     alarm_handlers: list[str] = []
+    atomic: bool = False
 
 
 def schema_of(interface: Interface) -> Schema:
@@ -111,6 +112,13 @@ class _Comparison:
             advice = f"if you renamed it, keep its name in the log: `class {new.name}(Replicated, name={old.name!r})`"
             yield Change(f"the class is {new.name!r}, but was {old.name!r}", advice)
             return
+
+        if new.atomic and not old.atomic:
+            keeps_fields = old.fields.items() <= new.fields.items()
+            advice = f"write `atomic=Since({self._version})`" if keeps_fields else self._migrate
+            yield Change(f"`{new.name}` was made atomic", advice)
+        elif old.atomic and not new.atomic:
+            yield Change(f"`{new.name}` is no longer atomic", f"write `atomic=True`, or {self._migrate}")
 
         yield from self._fields()
         yield from self._commands()
