@@ -23,7 +23,7 @@ from raftify_ffi._replicated.machine.machine import Machine
 GOAL = 1.25
 ROWS = 10_000
 BATCH = 1000
-ROUNDS = 30
+ROUNDS = 60
 
 
 @dataclass

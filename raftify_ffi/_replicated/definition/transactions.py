@@ -76,7 +76,7 @@ class Transactions:
         if len(attributes) != len(before):
             self._check_new_attributes(changes.where, state, attributes.keys() - before.keys())
 
-        _store(attributes, changes)
+        changes.commit(attributes)
 
     def _check_new_attributes(self, where: str, state: Any, names: set[str]) -> None:
         if undeclared := names - self._layout.attributes:
@@ -116,21 +116,9 @@ def run_in_activation(method: Callable[..., None], state: Any, *arguments: Any) 
     changes.is_migration = bool(arguments)
     try:
         method(state, *arguments)
-        _store(attributes_of(state), changes)
+        changes.commit(attributes_of(state))
     finally:
         RUNNING.changes = None
-
-
-def _store(attributes: dict[str, Any], changes: Changes) -> None:
-    """Stores the rows that were changed in place, and changes the alarms."""
-    try:
-        changes.store_rows(attributes)
-    except TypeError as error:
-        text = f"{changes.where} was undone, because it left an invalid row: {error}"
-        raise blame(changes.where, TypeError(text)) from None
-
-    for change in changes.postponed:
-        outside_transaction(change)
 
 
 def _undo(state: Any, changes: Changes) -> None:

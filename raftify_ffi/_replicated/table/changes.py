@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ..._errors import Refused
+from ..._util.blame import blame
 from ..context import RUNNING
 from .byte_table import ByteTable
 
@@ -179,11 +180,18 @@ class Changes:
 
     # ---- the end of a transaction ------------------------------------------------------------------------------------
 
-    def store_rows(self, attributes: dict[str, Any]) -> None:
-        """Stores the changed rows of the tables that a state still has. Raises `TypeError` for an invalid row."""
-        for table_id, changes in self._tables.items():
-            if changes.held and table_id in map(id, attributes.values()):
-                changes.store_rows()
+    def commit(self, attributes: dict[str, Any]) -> None:
+        """Stores the changed rows of the tables that a state still has, and then changes its alarms."""
+        try:
+            for table_id, changes in self._tables.items():
+                if changes.held and table_id in map(id, attributes.values()):
+                    changes.store_rows()
+        except TypeError as error:
+            text = f"{self.where} was undone, because it left an invalid row: {error}"
+            raise blame(self.where, TypeError(text)) from None
+
+        for change in self.postponed:
+            outside_transaction(change)
 
     def undo(self, attributes: dict[str, Any]) -> None:
         """Restores the tables, and these attributes of the state."""

@@ -45,7 +45,13 @@ def activation_formats(cls: type[Any]) -> dict[int, int]:
         only_carries_over = old.cls is not new.cls and not has_upgrade(new.cls)
         may_convert_tables = old.cls is not new.cls and _table_types(old) != _table_types(new)
         is_atomic_migration = old.cls is not new.cls and new.is_atomic  # older formats cannot undo `upgrade`
-        if new.has_hooks or only_carries_over or may_convert_tables or is_atomic_migration or may_use_carry_over(old, new):
+        if (
+            new.has_hooks
+            or only_carries_over
+            or may_convert_tables
+            or is_atomic_migration
+            or may_use_carry_over(old, new)
+        ):
             formats[new.version] = TOUCHED_FIELDS_FORMAT
         elif warnings_of(new) or _may_build_zones(old, new):
             formats[new.version] = EXTRA_TYPES_UPGRADE_FORMAT

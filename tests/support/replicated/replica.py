@@ -55,8 +55,9 @@ class Replica:
     async def snapshot(self) -> bytes:
         return b"".join([piece async for piece in cast("AsyncIterator[bytes]", await self.machine.snapshot())])
 
-    async def restart(self) -> None:
+    async def restart(self, release: Callable[[], Replicated] | None = None) -> None:
         snapshot = await self.snapshot()
+        self._make = release or self._make
         self.machine = Machine(self._make())
         self.machine.restore(snapshot)
 
