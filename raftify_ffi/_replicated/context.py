@@ -7,7 +7,7 @@ import functools
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._errors import InvalidArgument
 from .formats import NEWEST_FORMAT
@@ -16,6 +16,8 @@ from .random import EntryRandom
 
 if TYPE_CHECKING:
     from .._capacity.admission import Reservation
+
+T = TypeVar("T")
 
 #: The only attribute name that the library reserves in a user's class.
 RESERVED_ATTRIBUTE: Final = "raft"
@@ -145,6 +147,15 @@ class _Running(threading.local):
 
 
 RUNNING: Final = _Running()
+
+
+def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
+    """Calls a function that holds no rows, and whose changes are not undone."""
+    changes, RUNNING.changes = RUNNING.changes, None
+    try:
+        return function(*arguments)
+    finally:
+        RUNNING.changes = changes
 
 
 def attributes_of(owner: object) -> dict[str, Any]:

@@ -336,6 +336,8 @@ def _wrap_alarm_handler(cls: type[Timed]) -> None:
     handler = inspect.getattr_static(cls, ALARM_HANDLER)
     if not inspect.isfunction(handler) or inspect.isgeneratorfunction(handler) or inspect.iscoroutinefunction(handler):
         return
+    if handler.__globals__ is globals():
+        return  # it is the default, or a base class has wrapped it
 
     @functools.wraps(handler)
     def on_alarm(self: Timed, *arguments: Any, **named: Any) -> Any:
@@ -343,8 +345,7 @@ def _wrap_alarm_handler(cls: type[Timed]) -> None:
             return self.raft._bound(handler, self)(*arguments, **named)
         return handler(self, *arguments, **named)
 
-    if handler.__code__ is not on_alarm.__code__:  # it is not inherited from an atomic class
-        setattr(cls, ALARM_HANDLER, on_alarm)
+    setattr(cls, ALARM_HANDLER, on_alarm)
 
 
 def timed_parts(interface: Interface) -> list[tuple[str, ...]]:

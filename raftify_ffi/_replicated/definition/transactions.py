@@ -17,8 +17,8 @@ from ..._util.blame import blame
 from ..codec.annotations import Kind
 from ..codec.compare import difference
 from ..codec.values import Codec
-from ..context import RUNNING, attributes_of
-from ..table.changes import Changes, RowLimit, outside_transaction
+from ..context import RUNNING, attributes_of, outside_transaction
+from ..table.changes import Changes, RowLimit
 from ..table.typed import Table
 from .layout import Layout
 

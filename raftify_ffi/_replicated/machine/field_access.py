@@ -11,11 +11,10 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from ..codec.stepwise import Steps
-from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of, outside_transaction
 from ..definition.interface import Interface
 from ..definition.methods import Method
 from ..definition.replicated import Replicated, reports_assignments
-from ..table.changes import outside_transaction
 from .assigned_tables import AssignedTables
 from .undo_log import UndoLog
 

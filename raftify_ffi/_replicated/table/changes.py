@@ -7,17 +7,13 @@ beside it: the previous rows, for an undo, and the objects of the mutable rows t
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ..._errors import Refused
 from ..._util.blame import blame
-from ..context import RUNNING
+from ..context import outside_transaction
 from .byte_table import ByteTable
-
-if TYPE_CHECKING:
-    from .field import TableBackedMapping
-
-T = TypeVar("T")
+from .field import TableBackedMapping
 
 
 class RowLimit(NamedTuple):
@@ -201,12 +197,3 @@ class Changes:
         for name in attributes.keys() - self.fields.keys():
             attributes.pop(name, None)
         attributes.update(self.fields)
-
-
-def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
-    """Calls a function that holds no rows, and whose changes are not undone."""
-    changes, RUNNING.changes = RUNNING.changes, None
-    try:
-        return function(*arguments)
-    finally:
-        RUNNING.changes = changes

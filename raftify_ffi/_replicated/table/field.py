@@ -22,10 +22,9 @@ from ..codec.same_encoding import has_same_encoding
 from ..codec.stepwise import Steps
 from ..codec.table_types import TableBacked
 from ..codec.values import Codec
-from ..context import RUNNING
+from ..context import RUNNING, outside_transaction
 from ..formats import INACTIVE_ROW_FIELD_FORMAT
 from .byte_table import ByteTable
-from .changes import outside_transaction
 from .keys import key_codec
 from .table_dict import TableDict
 
@@ -156,9 +155,9 @@ class TableType:
         changes = RUNNING.changes
         if changes is not None and isinstance(value, TableBackedMapping):
             changes.before_copy(value)
+        # The new table gets copies of these rows. In a migration, they must become objects of the new classes.
+        if changes is not None and (isinstance(value, TableBackedMapping) or changes.is_migration):
             return outside_transaction(self.convert, value)
-        if changes is not None and changes.is_migration:
-            return outside_transaction(self.convert, value)  # reading a row must give an object of the new class
 
         table, entries = self._begin_conversion(value)
         for key, item in entries:
@@ -192,9 +191,9 @@ class TableType:
         """Like `convert`, for a field that holds `old`."""
         if not isinstance(old, TableBackedMapping):
             return self.convert(value)
-        if value is old and RUNNING.changes is not None:
-            return old  # a copy would lose the rows that the transaction holds
         table = old
+        if value is old and RUNNING.changes is not None:
+            return table  # a copy would lose the rows that the transaction holds
         if not (isinstance(value, TableDict) and value.table() is old):  # `|=` assigns the field's own dict
             old.hand_over(table := self.convert(value))
         return table

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -65,7 +65,8 @@ async def test_s53_a_cluster_matches_the_model(tmp_path: Path, seed: int) -> Non
 
 async def test_a_watch_never_shows_an_undone_command(tmp_path: Path) -> None:
     add, refuse = Step("field", "left", 1, 5), Step("refuse", "left", 0, 0)
-    async with one_node(tmp_path, Depot()) as raft, aclosing(raft.watch(Depot.contents)) as watch:
+    async with one_node(tmp_path, Depot()) as raft:
+        watch = aiter(raft.watch(Depot.contents))
         assert (await anext(watch)).total == 0
         with pytest.raises(ApplyError):
             await raft.call(Depot.follow, [add, add, refuse])

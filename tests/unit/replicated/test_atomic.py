@@ -18,7 +18,7 @@ from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.snapshot.rows import head_of
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi._replicated.table.changes import RowLimit
-from support.replicated.releases import Load
+from support.replicated.releases import Load, edited
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
 
@@ -384,6 +384,14 @@ def test_a_direct_call_of_on_alarm_is_a_transaction(load: Load) -> None:
     with pytest.raises(KeyError):
         bank.on_alarm("nobody")
     assert (balances(bank), bank.transfers, list(bank.alarms.fresh)) == ({"ann": 110}, 1, ["after ann"])
+
+
+def test_an_atomic_base_class_does_not_hide_the_handler_of_another_base(load: Load) -> None:
+    module = load(edited(BANK, PLAIN) + "class Base(Timed, atomic=True): ...\nclass Branch(Base, Bank): ...")
+    branch = module.Branch()
+    branch.open("ann", module.Account(99))
+    branch.on_alarm("ann")
+    assert balances(branch) == {"ann": 110}
 
 
 @pytest.mark.parametrize(
