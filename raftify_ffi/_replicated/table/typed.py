@@ -54,19 +54,24 @@ class Table(TableBackedMapping[K, V]):
             value = changes.read(self, encoded_key, data)
             return value
 
-        value = self._type.decode(data)
-        if RUNNING.row_log is not None and self.declared and self.declared.has_mutable_rows:
+        declared = self.declared
+        assert declared is not None  # `_key` has checked it
+        value = declared.decode(data)
+        if RUNNING.row_log is not None and declared.has_mutable_rows:
             self._log_use(encoded_key, data, value, is_write=False)
         return value
 
     def __setitem__(self, key: K, value: V) -> None:
+        encoded_key = self._key(key)
         if (changes := RUNNING.changes) is not None:
-            changes.write(self, self._key(key), value)
+            changes.write(self, encoded_key, value)
             return
 
-        encoded_key, data = self._key(key), self._type.encode(value)
+        declared = self.declared
+        assert declared is not None
+        data = declared.encode(value)
         self._data.put(encoded_key, data)
-        if RUNNING.row_log is not None and self.declared and self.declared.has_mutable_rows:
+        if RUNNING.row_log is not None and declared.has_mutable_rows:
             self._log_use(encoded_key, data, value, is_write=True)
 
     def __delitem__(self, key: K) -> None:
