@@ -7,7 +7,7 @@ import functools
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._errors import InvalidArgument
 from .formats import NEWEST_FORMAT
@@ -16,6 +16,8 @@ from .random import EntryRandom
 
 if TYPE_CHECKING:
     from .._capacity.admission import Reservation
+
+T = TypeVar("T")
 
 #: The only attribute name that the library reserves in a user's class.
 RESERVED_ATTRIBUTE: Final = "raft"
@@ -140,9 +142,20 @@ class _Running(threading.local):
     assigned_tables: Any = None
     #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
     row_log: Any = None
+    #: The changes of the running transaction, if the class is atomic (`table/changes.py`).
+    changes: Any = None
 
 
 RUNNING: Final = _Running()
+
+
+def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
+    """Calls a function that holds no rows, and whose changes are not undone."""
+    changes, RUNNING.changes = RUNNING.changes, None
+    try:
+        return function(*arguments)
+    finally:
+        RUNNING.changes = changes
 
 
 def attributes_of(owner: object) -> dict[str, Any]:
@@ -171,7 +184,7 @@ class MomentAlone(Moment):
 
     __slots__ = ()
 
-    def _bound(self, function: Callable[..., Any], state: object) -> Callable[..., Any]:
+    def _bound(self, function: Callable[..., Any], state: Any) -> Callable[..., Any]:
         method = function.__get__(state)
         if self._entry is not None:
             return method  # type: ignore[no-any-return]
@@ -182,7 +195,7 @@ class MomentAlone(Moment):
             self.index, self.now, self._entry = self.index + 1, max(self.now, time.time()), b""
             before, RUNNING.moment = RUNNING.moment, self
             try:
-                return method(*arguments, **named)
+                return state.__raftify_call__(function, arguments, named)
             finally:
                 self._entry, RUNNING.moment = None, before
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from ..codec.stepwise import Steps
-from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of, outside_transaction
 from ..definition.interface import Interface
 from ..definition.methods import Method
 from ..definition.replicated import Replicated, reports_assignments
@@ -132,7 +132,7 @@ class FieldAccess:
                         pass
                     used |= names
                 RUNNING.drafts = self._drafts  # rows get the same bytes on any thread
-                self.tables.convert_now(owner, names)
+                outside_transaction(self.tables.convert_now, owner, names)
             finally:
                 RUNNING.drafts = own_drafts
                 self._is_in_method = True
