@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 ROOT = next(folder for folder in Path(__file__).resolve().parents if (folder / "pyproject.toml").exists())
-PAGE = ROOT / "docs" / "operations" / "troubleshooting.md"
+PAGE = ROOT / "docs" / "reference" / "troubleshooting.md"
 
 
 def python_strings(node: ast.AST) -> list[str]:

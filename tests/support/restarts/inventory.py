@@ -16,7 +16,7 @@ TUTORIAL = Page("docs/tutorial.md")
 C_GUIDE = Page("docs/guides/c.md")
 EMBEDDING = Page("docs/guides/embedding.md")
 KIT = Page("docs/kit/kit.md")
-MEMBERSHIP = Page("docs/operations/membership.md")
+MEMBERSHIP = Page("docs/maintain.md")
 VERSIONS = Page("docs/guides/versions.md")
 WEB_SERVERS = Page("docs/operations/web-servers.md")
 PROGRAMS = Page("examples/programs/README.md")
@@ -37,7 +37,7 @@ def _in_place_of_first_service(file: str, command: str, *packages: str) -> Recip
 
 
 def _shard(number: int, first_port: int) -> Recipe:
-    page = Page("docs/guides/scaling.md")
+    page = Page("docs/reference/limits-operate.md")
     command = page.quote("python shards.py SHARD NODE")
     commands = [command.replace("SHARD NODE", f"{number} {node_id}") for node_id in (1, 2, 3)]
     return Recipe(page.saved("shards.py"), commands, counters.visits, first_port=first_port)
@@ -241,7 +241,7 @@ SCRIPTS = {
 #: What starts a node but is in neither table, and why. A block is named by its page and directive.
 ELSEWHERE = {
     "README.md: part of sum.c": "an excerpt from the C guide",
-    "docs/operations/tls.md: in a node with certificates": "not a whole program",
+    "docs/deploy.md: save node.py": "docs/test_certificates.py",
     "docs/operations/custom-image.md: save pod.py": "deploy/test_containers.py",
     "docs/integrations/django-three-machines.md: save /etc/systemd/system/raftify.service": (
         "deploy/test_django_three_machines.py"

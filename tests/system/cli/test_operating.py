@@ -22,16 +22,12 @@ from support.harness import nodes_in_one_loop, one_node, wait_settled
 from support.plugins.skips import need
 from support.polling import TIMEOUT
 from support.running.doc_examples import Workspace, blocks_of, three_in, workspace_in
+from support.running.operator_pages import code_of
 from support.running.processes import Process, free_ports, run_command
 from support.running.terminals import in_terminal
 from support.state_machines.stores import KeyValue
 
-PAGE = {
-    block.directive: block.text
-    for block in blocks_of("operations", "monitoring.md", "metrics.md", "membership.md", "upgrading.md")
-    + blocks_of("reference", "cli.md")
-    if block.directive
-}
+PAGE = {block.directive: block.text for block in blocks_of("reference", "cli.md") if block.directive}
 
 
 @pytest.fixture
@@ -51,7 +47,7 @@ def run_line(workspace: Workspace, line: str) -> None:
 
 
 def run_lines(workspace: Workspace, directive: str) -> None:
-    for line in PAGE[directive].splitlines():
+    for line in code_of(directive).splitlines():
         run_line(workspace, line)
 
 
@@ -141,7 +137,7 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(w
         run_line(workspace, "raftify_cli set raftify://127.0.0.1:7001?timeout=60 theme colour blue")
         three[2].kill()
         workspace.wait_settled(1, 2)
-        node = start(PAGE["the new process"].strip())
+        node = start(code_of("the new process").strip())
         node.wait_for_line("raftify_cli member add")
         run_lines(workspace, "while the new process runs")
         node.wait_for_line("serves at")
@@ -211,7 +207,7 @@ def test_a_cluster_is_upgraded_one_machine_after_the_other(workspace: Workspace,
             again = upgraded.enter_context(workspace.start(f"python kv.py {node_id}"))
             again.wait_for_line(f"'node-{node_id}': 'was here'")
             waits = run_command(
-                ["sh", "-c", workspace.adapt(PAGE["after each node"])], workspace.directory, workspace.environment()
+                ["sh", "-c", workspace.adapt(code_of("after each node"))], workspace.directory, workspace.environment()
             )
             assert waits.returncode == 0 and '"healthy": true' in waits.stdout, waits.stderr
 

@@ -21,9 +21,10 @@ from support.node.monitoring_requests import wait_for_status
 from support.plugins.skips import need
 from support.polling import TIMEOUT, eventually
 from support.running.doc_examples import Workspace, blocks_of, three_in, workspace_in
+from support.running.operator_pages import code_of
 from support.running.processes import Process, run_command
 
-PAGE = blocks_of("operations", "deploy.md", "web-servers.md", "custom-image.md")
+PAGE = blocks_of("operations", "web-servers.md", "custom-image.md")
 SAVED = {block.directive.removeprefix("save "): block.text for block in PAGE if block.directive.startswith("save ")}
 
 
@@ -43,8 +44,8 @@ def test_every_recipe_is_one_that_these_tests_check() -> None:
         "serve wsgi.py",
         "serve live.py",
     }  # test_live_page.py runs live.py, and tests/system/deploy pod.py
-    saved = {"web.py", "wsgi.py", "live.py", "server.py", "kv@.service", "Dockerfile", "pod.py"}
-    others = {"run pod.py", "probe with systemd", "probe with Docker"}
+    saved = {"web.py", "wsgi.py", "live.py", "server.py", "Dockerfile", "pod.py"}
+    others = {"run pod.py", "probe with Docker"}
     assert {block.directive for block in PAGE} == served | others | {f"save {name}" for name in saved}
 
 
@@ -126,9 +127,9 @@ def test_systemd_takes_the_unit(tmp_path: Path) -> None:
     if analyze is None:
         pytest.skip("there is no systemd-analyze")
     unit = tmp_path / "kv@.service"
-    text = SAVED[unit.name]
+    text = code_of(f"save {unit.name}")
     (command,) = re.findall(r"^ExecStart=(\S+) (\S+) %i$", text, re.MULTILINE)
-    unit.write_text(text.replace(command[0], sys.executable).replace(command[1], str(tmp_path / "kv.py")))
+    unit.write_text(text.replace(command[0], sys.executable).replace(command[1], str(tmp_path / "node.py")))
     checked = run_command([analyze, "verify", "--man=no", str(tmp_path / "kv@1.service")], tmp_path)
     assert checked.returncode == 0, checked.stderr
     assert "kv@" not in checked.stderr
@@ -190,7 +191,7 @@ def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(workspace:
     need("curl")
     probes = {block.directive: workspace.adapt(block.text) for block in PAGE}
     docker = json.loads(probes["probe with Docker"].partition(" CMD ")[2])
-    systemd = ["curl", *shlex.split(probes["probe with systemd"])[1:]]
+    systemd = ["curl", *shlex.split(workspace.adapt(code_of("probe with systemd")))[1:]]
     serve = "raftify_cli serve --peers 1=127.0.0.1:7001,2=127.0.0.1:7002"
     with workspace.start(f"{serve} --http 127.0.0.1:8001") as first:
         first.wait_for_line("waiting for a majority")

@@ -121,7 +121,7 @@ def test_the_guides_to_caches_and_prefix_quotas_do_what_they_say(service: Servic
     _, block = of("dicts.md")["save"]
     with service.start("pages.py", block.text) as program:
         program.wait_for_line("cached: /blog /contact")
-    (block,) = (block for block in blocks_of("operations", "quota.md") if block.directive)
+    (block,) = (block for block in blocks_of("reference", "quota.md") if block.directive)
     *_, listing = map(service.type, block.text.splitlines())
     assert "shop" in listing
 

@@ -20,9 +20,8 @@ from support.harness import Launch, ProcessCluster, ProcessNode, free_addrs, pee
 from support.plugins.leader_failures import Failure
 from support.polling import TIMEOUT, eventually
 from support.running.cli_runner import answer, raftify_cli
-from support.running.doc_examples import blocks_of
+from support.running.operator_pages import code_of
 
-COMMANDS = {block.directive: block.text for block in blocks_of("operations", "membership.md", "recovery.md")}
 NEW_ID = 4
 
 every_position = pytest.mark.parametrize("lost", [1, 2, 3])
@@ -129,7 +128,7 @@ def test_a_node_that_lost_its_disk_is_replaced_at_the_same_address(site: Site, l
     site.list_instead(lost, NEW_ID, before[lost])
     site.start_new_node()
     assert site.voters() == before
-    assert f"has replaced node {lost}" in site.run(COMMANDS["while the new process runs"], lost)
+    assert f"has replaced node {lost}" in site.run(code_of("while the new process runs"), lost)
     site.check(NEW_ID)
 
 
@@ -158,7 +157,7 @@ def test_a_lost_machine_is_replaced_at_another_address(site: Site, lost: int, fa
     site.lose(lost, failure)
     site.list_instead(lost, NEW_ID, site.spare_addr)
     site.start_new_node()
-    site.run(COMMANDS["while the new process runs"], lost)
+    site.run(code_of("while the new process runs"), lost)
     site.check(NEW_ID)
 
 
@@ -169,7 +168,7 @@ def test_a_lost_node_is_removed_and_then_added_under_a_new_id(site: Site, lost: 
     site.lose(lost)
     site.list_instead(lost, NEW_ID, site.addrs[lost])
     site.start_new_node()
-    assert f"node {lost} was removed" in site.run(COMMANDS["while two of the nodes run"], lost)
+    assert f"node {lost} was removed" in site.run(code_of("while two of the nodes run"), lost)
     site.run(f"raftify_cli member add {site.endpoints} {NEW_ID} 127.0.0.1:7004")
     site.check(NEW_ID)
 
@@ -198,7 +197,7 @@ def test_a_learner_in_reserve_replaces_a_lost_voter(site: Site, lost: int) -> No
     voters = site.addrs
     site.addrs = {**voters, NEW_ID: site.spare_addr}
     site.start_new_node()
-    site.run(COMMANDS["while the learner runs"])
+    site.run(code_of("while the learner runs"))
     assert site.voters() == voters
     site[NEW_ID].process.wait_for_line("serves at")
     site.lose(lost)
@@ -215,7 +214,7 @@ def test_a_node_moves_to_another_address(site: Site, moved: int) -> None:
     site.list_instead(moved, moved, site.spare_addr)
     site[moved].addr = site.spare_addr
     site[moved].start(settle=False)
-    site.run(COMMANDS["one node has moved"], moved)
+    site.run(code_of("one node has moved"), moved)
     site.check(moved)
 
 

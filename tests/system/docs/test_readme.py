@@ -14,7 +14,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import textwrap
 import time
 from collections import Counter
@@ -25,8 +24,8 @@ import pytest
 
 from support.locations import ROOT
 from support.polling import TIMEOUT
-from support.running.doc_examples import README, TUTORIAL, Block, Workspace, blocks, directed, three_in, workspace_in
-from support.running.processes import Process, run_command
+from support.running.doc_examples import README, TUTORIAL, Workspace, blocks, directed, three_in, workspace_in
+from support.running.processes import Process
 
 
 @pytest.fixture
@@ -229,47 +228,6 @@ def check_adding_a_node(workspace: Workspace) -> None:
         alarming = [line for line in node.output if "ERROR" in line or "majority" in line]
         assert alarming == [] and "remove" not in node.text()
         assert node.text().count("member add") == 1 and "node 1: " not in node.text()
-
-
-def local(text: str) -> str:
-    """Replaces the hosts of the guide to certificates by this machine."""
-    return re.sub(r"\b10\.0\.0\.\d\b", "127.0.0.1", text)
-
-
-@pytest.mark.parametrize("way", ["tls init", "openssl"])
-def test_the_guide_to_certificates_works_as_written(workspace: Workspace, way: str) -> None:
-    found = blocks(ROOT / "docs" / "operations" / "tls.md")
-    *ways, shell, program, roles, watch = [
-        block for block in found if not block.text.startswith(("audit:", "[tls.roles]"))
-    ]
-    directives = [*["make certificates"] * 2, "in a node with certificates", *["while it runs"] * 3]
-    assert [block.directive for block in (*ways, program, shell, roles, watch)] == directives
-    (made,) = [block for block in ways if way in block.text]
-    if way == "openssl" and shutil.which("openssl") is None:
-        pytest.skip("there is no OpenSSL")
-
-    def run_shell(block: Block) -> None:
-        command = ["bash", "-euo", "pipefail", "-c", workspace.adapt(local(block.text))]
-        done = run_command(command, workspace.directory, workspace.environment())
-        assert done.returncode == 0, f"{block.text}\n{done.stdout}{done.stderr}"
-
-    run_shell(made)
-    (workspace.directory / "node.py").write_text(
-        "import asyncio\nfrom kv import Store\nstore, nodes = Store(), None\n"
-        + "async def main():\n"
-        + wrapped(workspace.adapt(local(program.text)), 4)
-        + "    async with raft:\n"
-        + "        await raft.wait_for(leader=True, timeout=60)\n"
-        + "        print('up', flush=True)\n"
-        + "        await raft.serve_forever()\n"
-        + "asyncio.run(main())\n"
-    )
-    with Process([sys.executable, "node.py"], workspace.directory, workspace.environment()) as node:
-        node.wait_for_line("up")
-        run_shell(shell)
-        run_shell(roles)
-        if shutil.which("openssl") is not None:
-            run_shell(watch)
 
 
 def test_the_repository_has_the_files_the_readme_speaks_of() -> None:

@@ -1,5 +1,5 @@
-"""The commands of docs/operations/recovery.md, run as written, but with free ports: on a cluster of processes
-that are stopped and killed."""
+"""The commands of docs/maintain.md for backups and recovery, run as written, but with free ports: on a cluster of
+processes that are stopped and killed."""
 
 from __future__ import annotations
 
@@ -12,19 +12,10 @@ from typing import Any
 
 import pytest
 
-from support.locations import ROOT
 from support.polling import TIMEOUT, eventually
 from support.running.doc_examples import Workspace, three_in, workspace_in
+from support.running.operator_pages import code_of
 from support.running.processes import run_command
-
-PAGE = (ROOT / "docs" / "operations" / "recovery.md").read_text(encoding="utf-8")
-
-
-def blocks(name: str) -> list[str]:
-    """Returns the commands that the page has under this name."""
-    found = re.findall(rf"^ *<!-- test: {name} -->\n *```sh\n(.*?)^ *```", PAGE, re.DOTALL | re.MULTILINE)
-    assert found, name
-    return [str(block) for block in found]
 
 
 @pytest.fixture
@@ -42,23 +33,11 @@ def put(workspace: Workspace, key: str, value: str) -> None:
     run(workspace, f"raftify_cli call --timeout {TIMEOUT} 127.0.0.1:7001,127.0.0.1:7002 put {key} {value}")
 
 
-def test_every_block_is_run() -> None:
-    named = set(re.findall(r"<!-- test: (.+) -->", PAGE))
-    assert named == {
-        "while the nodes run",
-        "after all nodes have ended",
-        "beside the running cluster",
-        "after a majority was lost",
-        "after the recovery",
-    }
-    assert PAGE.count("```sh") == len(re.findall(r"<!-- test: .+ -->\n *```sh", PAGE))
-
-
 def test_a_backup_brings_back_the_data_of_its_moment(workspace: Workspace) -> None:
     with three_in(workspace) as nodes:
         put(workspace, "colour", "red")
-        for block in blocks("while the nodes run"):
-            run(workspace, block)
+        run(workspace, code_of("while the nodes run"))
+        run(workspace, code_of("check a running node's directory"))
         put(workspace, "colour", "blue")
         for node in nodes:
             node.interrupt(signal.SIGINT)
@@ -66,8 +45,7 @@ def test_a_backup_brings_back_the_data_of_its_moment(workspace: Workspace) -> No
             assert node.wait(TIMEOUT) == 0
     (backup,) = workspace.directory.glob("cluster-*.snapshot")
     backup.rename(workspace.directory / "cluster.snapshot")
-    (restore,) = blocks("after all nodes have ended")
-    run(workspace, restore)
+    run(workspace, code_of("after all nodes have ended"))
     with three_in(workspace) as nodes:
         assert "'colour': 'red'" in nodes[0].text()
 
@@ -75,8 +53,7 @@ def test_a_backup_brings_back_the_data_of_its_moment(workspace: Workspace) -> No
 def test_a_staging_copy_has_the_data_and_leaves_the_original_alone(workspace: Workspace) -> None:
     with three_in(workspace):
         put(workspace, "colour", "red")
-        (commands,) = blocks("beside the running cluster")
-        run(workspace, commands)
+        run(workspace, code_of("beside the running cluster"))
         program = (workspace.directory / "kv.py").read_text()
         nodes = workspace.with_free_ports('NODES = {1: "127.0.0.1:7004"}')
         program = re.sub("NODES = .*", nodes, program).replace("Config(", 'Config(log_dir="staging", ')
@@ -100,8 +77,7 @@ def test_a_cluster_goes_on_after_two_of_three_killed_machines_are_lost_for_good(
             node.kill()
     for lost in ("node-2", "node-3"):
         shutil.rmtree(workspace.directory / "logs" / lost)
-    (recover,), (replace,) = blocks("after a majority was lost"), blocks("after the recovery")
-    run(workspace, recover.strip() + " --yes")
-    run(workspace, replace)
+    run(workspace, code_of("after a majority was lost").strip() + " --yes")
+    run(workspace, code_of("after the recovery"))
     with three_in(workspace) as nodes:
         assert "'colour': 'red'" in nodes[0].text()

@@ -1,18 +1,16 @@
-"""The programs of docs/guides/scaling.md, as written."""
+"""The programs of "When one cluster is not enough" in docs/reference/limits-operate.md, as written."""
 
 from contextlib import ExitStack
 
-from support.running.doc_examples import Workspace, blocks_of
+from support.running.doc_examples import Workspace
+from support.running.operator_pages import code_of
 from support.running.processes import free_ports
-
-GUIDE = {block.directive: block.text for block in blocks_of("guides", "scaling.md")}
 
 
 def test_keys_are_split_over_two_clusters(tmp_path):
-    assert set(GUIDE) == {"save shards.py", "save visit.py", "output"}
     workspace = Workspace(tmp_path, {str(written): str(free) for written, free in enumerate(free_ports(6), 7001)})
     for name in ("shards.py", "visit.py"):
-        (tmp_path / name).write_text(workspace.adapt(GUIDE[f"save {name}"]))
+        (tmp_path / name).write_text(workspace.adapt(code_of(f"save {name}")))
 
     with ExitStack() as stack:
         for shard in (0, 1):
@@ -22,4 +20,4 @@ def test_keys_are_split_over_two_clusters(tmp_path):
         workspace.wait_settled(4, 5, 6)  # the second shard's ports
 
         done = workspace.run("python visit.py")
-        assert (done.returncode, done.stdout) == (0, GUIDE["output"]), done.stderr
+        assert (done.returncode, done.stdout) == (0, code_of("output of the shards")), done.stderr

@@ -53,7 +53,7 @@ def test_a_node_that_cannot_accept_connections_reports_it(tmp_path: Path) -> Non
 
 def test_the_alert_fires_for_the_node_whose_task_keeps_failing(tmp_path: Path) -> None:
     skips.need("promtool")
-    page = (ROOT / "docs" / "operations" / "metrics.md").read_text()
+    page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     (rules,) = re.findall(r"save alerts.yml -->\n```yaml\n(.*?)```", page, re.DOTALL)
     values = {1: "0 1 1 1", 2: "0 1 0 0"}
     expected = [{"exp_labels": {"job": "kv", "node_id": "1"}}]

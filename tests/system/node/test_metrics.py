@@ -28,7 +28,7 @@ from support.running.doc_examples import blocks, workspace_in
 from support.running.processes import Process, free_ports, run_command
 from support.state_machines.stores import KeyValue
 
-PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "metrics.md")}
+PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "reference" / "metrics.md")}
 DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())
 
 

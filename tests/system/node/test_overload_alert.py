@@ -11,7 +11,7 @@ from support.plugins import skips
 
 def test_the_alert_fires_for_lasting_overload_but_not_for_a_spike(tmp_path: Path) -> None:
     skips.need("promtool")
-    page = (ROOT / "docs" / "operations" / "metrics.md").read_text()
+    page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     (rules,) = re.findall(r"save alerts.yml -->\n```yaml\n(.*?)```", page, re.DOTALL)
     values = {"lasting": "0 1 1 1 1", "spike": "0 1 0 0 0"}
     expected = [{"exp_labels": {"job": "lasting"}}]

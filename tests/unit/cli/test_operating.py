@@ -14,27 +14,39 @@ from support.harness import free_addrs, quick_config
 from support.plugins.deadlines import times_out
 from support.running.cli_runner import status_of, unreachable
 from support.running.doc_examples import blocks_of
+from support.running.operator_pages import DEPLOY, MAINTAIN
 from support.state_machines.stores import KeyValue
 
-PAGE = {
-    block.directive: block.text
-    for block in blocks_of("operations", "monitoring.md", "metrics.md", "membership.md", "upgrading.md")
-    + blocks_of("reference", "cli.md")
-    if block.directive
-}
+PAGE = {block.directive: block.text for block in blocks_of("reference", "metrics.md", "cli.md") if block.directive}
 
 
 def test_every_block_of_the_page_is_run() -> None:
     shells = {f"complete {shell}" for shell in ("bash", "zsh", "fish")}
     files = {f"save {name}" for name in ("prometheus.yml", "alerts.yml")}
-    running = {"while the three processes run", "the new process", "while the new process runs"}
-    assert PAGE.keys() == shells | files | running | {
-        "while the learner runs",
+    assert PAGE.keys() == shells | files
+
+
+def test_every_block_of_deploy_and_maintain_is_run() -> None:
+    assert [block.directive for block in DEPLOY] == [
+        "make certificates",
+        "save node.py",
+        "save kv@.service",
+        "connect with a certificate",
+        "in a client with a certificate",
+    ]
+    assert [block.directive for block in MAINTAIN] == [
+        "while the three processes run",
+        "the new process",
+        "while the new process runs",
         "while two of the nodes run",
-        "one node has moved",
+        "while the nodes run",
+        "after all nodes have ended",
+        "beside the running cluster",
+        "after a majority was lost",
+        "after the recovery",
         "before an upgrade",
         "after each node",
-    }
+    ]
 
 
 # ---- the log

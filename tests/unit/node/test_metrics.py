@@ -16,7 +16,7 @@ from support.polling import TIMEOUT
 from support.running.doc_examples import blocks
 from support.state_machines.stores import KeyValue
 
-PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "metrics.md")}
+PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "reference" / "metrics.md")}
 DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())
 
 

@@ -1,4 +1,4 @@
-"""What docs/operations/quota.md promises for a state that has reached its quota."""
+"""What docs/reference/quota.md promises for a state that has reached its quota."""
 
 from __future__ import annotations
 
