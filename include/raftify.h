@@ -1187,7 +1187,7 @@ struct raftify_config *raftify_config_new(void);
  *   verify_interval               1          least seconds between checks of the states; 0: on request
  *   digest_version                0          how the state machine hashes its state: see below
  *   terminate_on_remove           false      stop the node when it is removed
- *   accept_older_copy             false      see recovery.md; set it for one start only
+ *   accept_older_copy             false      see limits.md; set it for one start only
  *   versions                      -          supported state machine versions: see below
  *   activate_versions             false      activate the next version automatically
  *   switch_version                0          a version that needs equal bytes on all nodes: see below
@@ -1493,7 +1493,7 @@ uint32_t raftify_event_version(const struct raftify_event *event);
  * Opens and checks the node's data directory, `<log_dir>/node-<id>`, and starts the node. The node
  * then restores its own snapshot, starts listening, and reports that it is ready with a COMPLETION for
  * token 0. Requests that are submitted earlier wait until then. The directory and `peers` determine
- * which cluster the node joins or bootstraps; see membership.md.
+ * which cluster the node joins or bootstraps; see limits.md.
  *
  * The node's records may reach the queue before this call returns. A thread that answers them must
  * wait until `out` is set.

@@ -125,7 +125,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   verify_interval               1          least seconds between checks of the states; 0: on request
 ///   digest_version                0          how the state machine hashes its state: see below
 ///   terminate_on_remove           false      stop the node when it is removed
-///   accept_older_copy             false      see recovery.md; set it for one start only
+///   accept_older_copy             false      see limits.md; set it for one start only
 ///   versions                      -          supported state machine versions: see below
 ///   activate_versions             false      activate the next version automatically
 ///   switch_version                0          a version that needs equal bytes on all nodes: see below

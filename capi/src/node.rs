@@ -90,7 +90,7 @@ pub(crate) unsafe fn peers(peers: *const Peer, count: usize) -> Result<BTreeMap<
 /// Opens and checks the node's data directory, `<log_dir>/node-<id>`, and starts the node. The node
 /// then restores its own snapshot, starts listening, and reports that it is ready with a COMPLETION for
 /// token 0. Requests that are submitted earlier wait until then. The directory and `peers` determine
-/// which cluster the node joins or bootstraps; see membership.md.
+/// which cluster the node joins or bootstraps; see limits.md.
 ///
 /// The node's records may reach the queue before this call returns. A thread that answers them must
 /// wait until `out` is set.
