@@ -83,7 +83,7 @@ def test_demo_and_test_are_the_commands_shown_first() -> None:
 
 def test_the_c_lines_of_the_readme_come_from_the_tested_program() -> None:
     (excerpt,) = directed("part of sum.c")
-    assert textwrap.indent(excerpt.text, "  ") in (ROOT / "docs" / "guides" / "c.md").read_text()
+    assert textwrap.indent(excerpt.text, "  ") in (ROOT / "docs" / "bytes-and-c.md").read_text()
 
 
 def test_alarm_handlers_keep_the_parameter_name_as_pyright_requires() -> None:

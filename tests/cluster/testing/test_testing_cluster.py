@@ -1,4 +1,4 @@
-"""`raft_cluster`, as docs/guides/testing-your-store.md describes it."""
+"""`raft_cluster`, as docs/testing.md describes it."""
 
 from __future__ import annotations
 

@@ -13,11 +13,11 @@ from .scenario import Increment
 
 README = Page("README.md")
 TUTORIAL = Page("docs/tutorial.md")
-C_GUIDE = Page("docs/guides/c.md")
+C_GUIDE = Page("docs/bytes-and-c.md")
 EMBEDDING = Page("docs/guides/embedding.md")
 KIT = Page("docs/kit/kit.md")
 MEMBERSHIP = Page("docs/operations/membership.md")
-VERSIONS = Page("docs/guides/versions.md")
+VERSIONS = Page("docs/versions.md")
 WEB_SERVERS = Page("docs/operations/web-servers.md")
 PROGRAMS = Page("examples/programs/README.md")
 PYTHON = Page("examples/python/README.md")

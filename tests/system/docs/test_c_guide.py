@@ -9,12 +9,14 @@ from raftify_ffi._ffi.library import library_path
 from support.locations import ROOT
 from support.plugins.skips import need
 from support.running.cli_runner import environment_with_scripts
-from support.running.doc_examples import blocks_of
+from support.running.doc_examples import blocks
 from support.running.processes import free_ports, run_command
+
+PAGE = ROOT / "docs" / "bytes-and-c.md"
 
 
 def text_of(directive: str) -> str:
-    return "".join(block.text for block in blocks_of("guides", "c.md") if block.directive == directive)
+    return "".join(block.text for block in blocks(PAGE) if block.directive == directive)
 
 
 def check_program(script: str, directory: Path, environment: dict[str, str]) -> None:

@@ -1,4 +1,4 @@
-"""The state machines of docs/guides/stores.md, as written: each alone with a clock of the test, and in a
+"""The state machines of docs/bytes-and-c.md, as written: each alone with a clock of the test, and in a
 node that is killed and comes back."""
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from raftify_ffi import Applied, ApplyError, Raft, Refused
 from raftify_ffi.testing import RaftClusters
 from support.harness import free_addrs, one_node, quick_config
 from support.locations import ROOT
-from support.running.doc_examples import blocks, blocks_of
+from support.running.doc_examples import blocks
 from support.running.source_modules import module_of
 
 # The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
-GUIDE = blocks_of("guides", "stores.md") + blocks(ROOT / "examples" / "byte-stores.md")
+PAGES = ("docs/bytes-and-c.md", "docs/reference/limits-change.md", "examples/byte-stores.md")
+GUIDE = [block for page in PAGES for block in blocks(ROOT / page) if block.language == "py"]
 
 
 @pytest.fixture

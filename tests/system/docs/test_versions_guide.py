@@ -1,4 +1,4 @@
-"""Deploys the releases of docs/guides/versions.md to three processes, as the guide describes."""
+"""Deploys the releases of docs/versions.md, and those that continue it, to three processes, as the page describes."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from support.locations import ROOT
 from support.running.cli_runner import answer
-from support.running.doc_examples import Workspace, blocks_of, workspace_in
+from support.running.doc_examples import Workspace, blocks, workspace_in
 
-GUIDE = blocks_of("guides", "versions.md")
+GUIDE = blocks(ROOT / "docs" / "versions.md") + blocks(ROOT / "docs" / "reference" / "limits-change.md")
 REHEARSE = "raftify_cli rehearse --store hotel:Hotel --against deployed/hotel.py:Hotel -o table"
 
 
@@ -55,7 +56,7 @@ def test_the_hotel_goes_through_its_five_releases(tmp_path: Path) -> None:
         for version, (diff, session) in enumerate(zip(texts("release"), sessions, strict=True), 2):
             save("deployed/hotel.py", program)
             save(f"hotel_v{version - 1}.py", program)
-            if version == 3:
+            if version == 6:
                 save("hotel.py", patched(program, diff.partition("\n")[2]))
                 done = workspace.run(REHEARSE)
                 assert done.returncode == 1 and f"unmarked: {error}" in done.stdout

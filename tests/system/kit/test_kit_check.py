@@ -1,4 +1,4 @@
-"""The ready parts come to the same on every node: the test kit says so (docs/guides/testing-your-store.md)."""
+"""The ready parts come to the same on every node: the test kit says so (docs/testing.md)."""
 
 from typing import Any
 

@@ -38,7 +38,7 @@ def run_pytest(directory: Path, *arguments: str) -> tuple[int, str]:
 def test_the_programs_of_the_page_run_as_written(tmp_path: Path) -> None:
     pytest.importorskip("pytest_asyncio")
     (tmp_path / "accounts.py").write_text(ACCOUNTS)
-    shown = [block for block in blocks(ROOT / "docs" / "guides" / "testing-your-store.md") if block.language == "py"]
+    shown = [block for block in blocks(ROOT / "docs" / "testing.md") if block.language == "py"]
     for block in shown:
         (tmp_path / block.directive.removeprefix("save ")).write_text(block.text)
     code, text = run_pytest(tmp_path, "-o", "asyncio_mode=auto")
