@@ -55,7 +55,8 @@ def test_the_hotel_goes_through_its_five_releases(tmp_path: Path) -> None:
 
         for version, (diff, session) in enumerate(zip(texts("release"), sessions, strict=True), 2):
             save("deployed/hotel.py", program)
-            save(f"hotel_v{version - 1}.py", program)
+            for directory in (".", "deployed"):
+                save(f"{directory}/hotel_v{version - 1}.py", program)
             if version == 6:
                 save("hotel.py", patched(program, diff.partition("\n")[2]))
                 done = workspace.run(REHEARSE)
