@@ -1,4 +1,4 @@
-"""Deploys the releases of docs/versions.md, and those that continue it, to three processes, as the page describes."""
+"""Deploys each release of the manual's hotel example (docs/versions.md) to three processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ready parts come to the same on every node: the test kit says so (docs/testing.md)."""
+"""`check` finds the kit's parts deterministic (docs/testing.md)."""
 
 from typing import Any
 
