@@ -24,10 +24,12 @@ def lowest_version(cls: type[Any], version: int, before: int, marked: set[int], 
             f"version {before}; remove since={lowest + 1}"
         )
     if missing := set(range(lowest + 1, version + 1)) - marked - of_parts:
+        first = min(missing)
         raise TypeError(
-            f"{kind}: no command is marked with since={min(missing)}. If version {min(missing)} changed something "
-            f"else, keep the old class and pass it as `before=`. If no log still contains a version below {version}, "
-            "remove every since="
+            f"{kind}: no command is marked with since={first}. Mark what that version adds or changes, as with "
+            f"`Since({first})` for a field, `@Since({first}).members(…)` for an enum, or `@command(changed={first})`. "
+            f"If version {first} changed something else, keep the old class and pass it as `before=`. If no log still "
+            f"contains a version below {version}, remove every since="
         )
     # A part may be used in several classes, so its markers need not match all of them.
     while lowest > before + 1 and lowest in of_parts:

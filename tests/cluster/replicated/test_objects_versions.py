@@ -416,7 +416,7 @@ def test_a_class_says_what_is_missing_for_its_version() -> None:
         ),
         (
             "class A(Replicated, version=3):\n @command(since=2)\n def f(self) -> None: pass",
-            "no command is marked with since=3",
+            "no command is marked with since=3. Mark what that version adds or changes",
         ),
         (
             "class A(Replicated, name='Accounts', version=2, before=Old):\n @command(since=2)\n def f(self) -> None: pass",
