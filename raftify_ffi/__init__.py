@@ -173,8 +173,8 @@ if TYPE_CHECKING:
     from ._node.leadership import Leadership
     from ._node.legacy_handle import RaftNode
     from ._node.raft import Raft, wait_for_termination
-    from ._replicated.codec.additions import Since
     from ._replicated.codec.json_type import Json
+    from ._replicated.codec.since import Since
     from ._replicated.definition.methods import Command, Query, command, on_activation, query
     from ._replicated.definition.replicated import Replicated
     from ._replicated.table.typed import Table
@@ -275,7 +275,7 @@ _EXPORTS: Final = {
     "_node.blocking": ("BlockingRaft",),
     "_node.blocking_leadership": ("BlockingLeadership",),
     "_node.raft": ("Raft", "wait_for_termination"),
-    "_replicated.codec.additions": ("Since",),
+    "_replicated.codec.since": ("Since",),
     "_replicated.codec.json_type": ("Json",),
     "_replicated.definition.methods": ("Command", "Query", "command", "on_activation", "query"),
     "_replicated.definition.replicated": ("Replicated",),

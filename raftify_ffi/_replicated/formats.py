@@ -20,7 +20,7 @@ CLASS_FORMAT: Final = 2
 #: The newest format that changed `SqliteStore`.
 SQL_FORMAT: Final = 3
 #: The newest format that this release supports.
-NEWEST_FORMAT: Final = 7
+NEWEST_FORMAT: Final = 8
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
@@ -60,6 +60,8 @@ TOUCHED_FIELDS_FORMAT: Final = 7
 KEPT_ROWS_FORMAT: Final = 7
 #: A table that an activation's method assigns is converted after the method, unless that uses it.
 ASSIGNED_TABLE_FORMAT: Final = 7
+#: A command accepts a dataclass that has both slots and a `__dict__`. Only classes with such an argument request this.
+MIXED_SLOTS_FORMAT: Final = 8
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

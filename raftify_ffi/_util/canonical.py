@@ -10,6 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
+from .models import is_model, stored_entries
+
 SETS: Final = (set, frozenset)
 _UNCHANGED_TYPES: Final = frozenset((type(None), bool, float, str, bytes))
 #: The decoder only accepts UTC offsets in whole minutes.
@@ -36,14 +38,16 @@ encode: Final = msgspec.msgpack.Encoder(enc_hook=_extension_of).encode
 _ReplaceTime = Callable[[datetime | time], Replacement | None]
 
 
-def ordered(value: Any, digits: bool = False, offsets: bool = False, times: _ReplaceTime | None = None) -> Any:
+def ordered(
+    value: Any, digits: bool = False, offsets: bool = False, times: _ReplaceTime | None = None, models: bool = False
+) -> Any:
     """Returns the value with each set replaced by a list, sorted by the encoded bytes of its items.
 
     This makes unordered values deterministic across nodes.
 
     With `digits`, an integer outside MessagePack's range becomes a decimal string. With `offsets`, a datetime that is
     not in UTC becomes an ISO 8601 string, because a MessagePack timestamp has no UTC offset. `times` may choose another
-    encoding for each datetime and time.
+    encoding for each datetime and time. With `models`, a pydantic model becomes the dict that stands for it.
     """
     kind = type(value)
     changed: Any
@@ -57,24 +61,26 @@ def ordered(value: Any, digits: bool = False, offsets: bool = False, times: _Rep
         offset = value.utcoffset() if offsets else None
         return value.isoformat() if offset and not offset % _MINUTE else value
     if kind in SETS:
-        return sorted((ordered(one, digits, offsets, times) for one in value), key=encode)
+        return sorted((ordered(one, digits, offsets, times, models) for one in value), key=encode)
     if isinstance(value, dict):
         return {
-            _as_key(ordered(key, digits, offsets, times)): ordered(one, digits, offsets, times)
+            _as_key(ordered(key, digits, offsets, times, models)): ordered(one, digits, offsets, times, models)
             for key, one in value.items()
         }
     if isinstance(value, (list, tuple)):
-        return [ordered(one, digits, offsets, times) for one in value]
+        return [ordered(one, digits, offsets, times, models) for one in value]
     if isinstance(value, msgspec.Struct):
         changed = copy.copy(value)
         for name in value.__struct_fields__:
-            msgspec.structs.force_setattr(changed, name, ordered(getattr(value, name), digits, offsets, times))
+            msgspec.structs.force_setattr(changed, name, ordered(getattr(value, name), digits, offsets, times, models))
         return changed
     if dataclasses.is_dataclass(value):
         changed = copy.copy(value)
         for field in dataclasses.fields(value):
-            object.__setattr__(changed, field.name, ordered(getattr(value, field.name), digits, offsets, times))
+            object.__setattr__(changed, field.name, ordered(getattr(value, field.name), digits, offsets, times, models))
         return changed
+    if models and is_model(kind):
+        return ordered(stored_entries(value), digits, offsets, times, models)
     return value
 
 

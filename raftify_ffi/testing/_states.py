@@ -14,6 +14,7 @@ import msgspec
 from .. import Replicated
 from .._replicated.api.classes import RESERVED_ATTRIBUTE
 from .._replicated.api.parts import TableBacked
+from .._util.models import is_model
 
 if TYPE_CHECKING:
     from .._model.store_interface import Store
@@ -61,6 +62,11 @@ def places(where: str, value: Any, deep: int = 0, skip: Container[tuple[type, st
         for field in dataclasses.fields(value):
             if (type(value), field.name) not in skip:
                 yield from places(f"{where}.{field.name}", getattr(value, field.name, None), deep + 1, skip)
+    elif is_model(type(value)):
+        names = [name for name in type(value).model_fields if (type(value), name) not in skip]
+        for name in names:
+            yield from places(f"{where}.{name}", getattr(value, name, None), deep + 1, skip)
+        yield f"{where}.model_fields_set", repr(sorted(value.model_fields_set.intersection(names)))
     elif isinstance(value, msgspec.Struct):
         for name in value.__struct_fields__:
             yield from places(f"{where}.{name}", getattr(value, name, None), deep + 1, skip)

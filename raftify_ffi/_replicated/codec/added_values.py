@@ -12,7 +12,8 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from .additions import ADDED_MEMBERS, VALUE_MARKER, Path, marked_fields, steps_to_fields
+from .additions import Path, marked_fields, steps_to_fields
+from .since import ADDED_MEMBERS, VALUE_MARKER
 
 
 class AddedValue(NamedTuple):

@@ -1,4 +1,4 @@
-"""`Since`, and the conversion of encoded values between the versions of a class.
+"""The conversion of encoded values between the versions of a class, by the `Since` markers in its types.
 
 An added argument or field is one more key in a MessagePack map, or one more item at the end of an array. So the encoding
 of an older version is that of the newest one without those. The conversion works on the bytes and leaves all others as they are, because nodes
@@ -8,90 +8,38 @@ that run the older code must produce the same results and read the same snapshot
 from __future__ import annotations
 
 import dataclasses
-import enum
 import functools
 import typing
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Annotated, Any, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
 from ..._util.canonical import ordered
+from ..._util.models import UNSET_KEY, is_model
+from .coders import decoder
 from .defaults import equals_default
+from .model_fields import model_fields
+from .since import Since
+from .type_info import ModelType, annotation_of
 
 _encode: Final = msgpack.Encoder().encode
 _read_record: Final = msgpack.Decoder(dict[str, msgspec.Raw]).decode
+_read_names: Final = msgpack.Decoder(list[str]).decode
 _read_array: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 
 #: These may wrap the type of a TypedDict's key. They come from `typing` or from `typing_extensions`.
 _KEY_QUALIFIERS: Final = (".NotRequired", ".Required", ".ReadOnly")
 _RECORD_KINDS: Final = (seen.DataclassType, seen.StructType, seen.NamedTupleType, seen.TypedDictType)
 
-#: The attribute of an enum that maps its added values to their versions.
-ADDED_MEMBERS: Final = "__raftify_since__"
-#: Begins the key of an added value in a `Literal`'s metadata. Each has its own, because msgspec merges markers by key.
-VALUE_MARKER: Final = "raftify_since:"
-
-E = TypeVar("E", bound=enum.Enum)
-
 #: The steps that lead into an encoded value: `("key", name)` and `("index", number)` select one entry of a map or an
 #: array, and `("values", 0)` and `("items", 0)` select all. `("tag", (key or index, tag))` only passes a tagged Struct.
 Path = tuple[tuple[str, Any], ...]
-
-
-@dataclasses.dataclass(frozen=True)
-class Since:
-    """Marks a field or an argument as added in a version of a `Replicated` class.
-
-    Use it on an argument of a command or query, or on a field of the class, a part, a dataclass, a `NamedTuple` or a
-    `msgspec.Struct`. It needs a default, which existing data and the calls of older clients get. Until the version is
-    active, it always starts with that default, and what a command stores in it is discarded. A key of a `TypedDict` has
-    no default, so it must be `NotRequired`.
-
-    Example:
-        ```python
-        class Accounts(Replicated, version=2):
-            deposits: Annotated[int, Since(2)] = 0
-
-            @command
-            def deposit(self, name: str, note: Annotated[str, Since(2)] = "") -> None: ...
-        ```
-    """
-
-    version: int
-
-    def __post_init__(self) -> None:
-        if type(self.version) is not int or self.version < 2:
-            raise TypeError(f"Since({self.version!r}): the version must be an integer of at least 2")
-
-    def members(self, *names: str) -> Callable[[type[E]], type[E]]:
-        """Marks members of an enum as added: `@Since(2).members("CANCELLED")` above its class. Until the version is
-        active, a call that passes one is refused.
-        """
-
-        def mark(cls: type[E]) -> type[E]:
-            members = getattr(cls, "__members__", {})
-            if not names or not all(name in members for name in names):
-                raise TypeError(
-                    f"@Since({self.version}).members({', '.join(map(repr, names))}) must name members of the enum "
-                    f"below it; {cls.__name__} has: {', '.join(members) or 'none'}"
-                )
-            added = {members[name].value: self.version for name in names}
-            setattr(cls, ADDED_MEMBERS, vars(cls).get(ADDED_MEMBERS, {}) | added)
-            return cls
-
-        if not all(isinstance(name, str) for name in names):
-            raise TypeError(f'Since({self.version}).members takes names, as in `.members("CANCELLED")`')
-        return mark
-
-    def values(self, *values: str | int) -> object:
-        """Marks values of a `Literal` as added: `Annotated[Literal["cash", "card"], Since(2).values("card")]`. Until the
-        version is active, a call that passes one is refused.
-        """
-        return msgspec.Meta(extra={f"{VALUE_MARKER}{value!r}": (value, self.version) for value in values})
+#: Ends the path of a field that is added to a pydantic model, whose list of unset fields must be converted too.
+IN_MODEL: Final = ("model", 0)
 
 
 class Default(msgspec.Struct, frozen=True, array_like=True):
@@ -109,6 +57,10 @@ class Default(msgspec.Struct, frozen=True, array_like=True):
     def place(self) -> bytes:
         """Identifies the field. It is the same for a default that was read from a head, whose tuples may be lists."""
         return _encode((self.path, self.name))
+
+    @property
+    def is_in_model(self) -> bool:
+        return bool(self.path) and self.path[-1][0] == IN_MODEL[0]
 
 
 class Addition(NamedTuple):
@@ -137,9 +89,20 @@ class Addition(NamedTuple):
     def is_default(self, data: msgspec.Raw) -> bool:
         if bytes(data) == self.default.data:
             return True
-        return bool(self.default.data) and equals_default(
-            msgpack.decode(data, type=self.annotation), msgpack.decode(self.default.data, type=self.annotation)
-        )
+        if not self.default.data:
+            return False
+        decode = _decoder_of(self.annotation)
+        return equals_default(decode(data), decode(self.default.data))
+
+
+def _decoder_of(annotation: Any) -> Callable[[Any], Any]:
+    try:
+        return _cached_decoder(annotation)
+    except TypeError:  # an annotation need not be hashable
+        return decoder(annotation)
+
+
+_cached_decoder: Final = functools.lru_cache(maxsize=256)(decoder)
 
 
 class NotDefault(Exception):
@@ -176,7 +139,10 @@ def marked_fields(cls: type[Any]) -> dict[str, tuple[Any, int]]:
     """Returns the type and version of each added field of a record class."""
     hints: dict[str, Any] = {}
     with suppress(Exception):  # msgspec resolves them too, and reports what is wrong
-        hints = typing.get_type_hints(cls, include_extras=True)
+        if is_model(cls):
+            hints = {field.name: field.annotation for field in model_fields(cls)}
+        else:
+            hints = typing.get_type_hints(cls, include_extras=True)
     found = {}
     for name, hint in hints.items():
         while str(typing.get_origin(hint)).endswith(_KEY_QUALIFIERS):
@@ -207,7 +173,8 @@ def added(
             f"`{name}: Annotated[…, Since({version})] = …`"
         )
     try:
-        values = [msgpack.decode(_canonical(factory()), type=annotation) for _ in range(2)]
+        decode = decoder(annotation)
+        values = [decode(_canonical(factory())) for _ in range(2)]
     except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
         raise TypeError(f"{where}: the default does not match the type: {error}") from None
     data, again = map(_canonical, values)
@@ -219,7 +186,7 @@ def added(
 
 
 def _canonical(value: Any) -> bytes:
-    return _encode(ordered(value, offsets=True))
+    return _encode(ordered(value, offsets=True, models=True))
 
 
 def additions_in(kind: Any) -> Iterator[Addition]:
@@ -282,7 +249,10 @@ def _of_record(record: Any) -> Iterator[Addition]:
             )
         newest = max(newest, version)
         if version:
-            first = _added_field(where, record, field, annotation, version)
+            if isinstance(record, ModelType):
+                first = _added_field(where, record, field, annotation_of(field.type), version).below(IN_MODEL)
+            else:
+                first = _added_field(where, record, field, annotation, version)
             default = msgspec.structs.replace(first.default, index=step[1] if step[0] == "index" else None)
             yield first._replace(default=default, cls=cls, attribute=field.name)
         yield from (one.below(step) for one in inner if one.version > version)
@@ -317,8 +287,10 @@ def _reject_in_key(kind: seen.Type) -> None:
 # ---- conversion ------------------------------------------------------------------------------------------------------
 
 
-def strip(data: Any, additions: Iterable[Addition], *, only_defaults: bool = False) -> bytes:
-    """Removes the added keys. With `only_defaults`, raises `NotDefault` instead of dropping another value."""
+def strip(data: Any, additions: Iterable[Addition], *, only_defaults: bool = False, only_unset: bool = False) -> bytes:
+    """Removes the added keys. With `only_defaults`, raises `NotDefault` instead of dropping another value. With
+    `only_unset`, it also does so for a field that is in its model's `model_fields_set`.
+    """
 
     def remove(addition: Addition, record: Any) -> None:
         if (index := addition.default.index) is None:
@@ -328,6 +300,11 @@ def strip(data: Any, additions: Iterable[Addition], *, only_defaults: bool = Fal
             del record[index:]
         if only_defaults and value is not None and not addition.is_default(value):
             raise NotDefault(addition)
+
+        if value is not None and addition.default.is_in_model:
+            was_unset = _remove_from_unset(record, addition.name)
+            if only_unset and not was_unset:
+                raise NotDefault(addition)
 
     for one in reversed(sorted(additions, key=lambda one: one.version)):  # noqa: C413  (later items go first)
         data = _edited(data, one.default.path, one.default.index is not None, functools.partial(remove, one))
@@ -350,10 +327,30 @@ def fill(data: Any, defaults: Iterable[Default], active: int | None = None) -> A
             record.append(msgspec.Raw(default.data))
         elif index is None and default.data:
             record[name] = msgspec.Raw(default.data)
+            if default.is_in_model:
+                _add_to_unset(record, name)
 
     for one in defaults:
         data = _edited(data, one.path, one.index is not None, functools.partial(add, one))
     return data
+
+
+def _remove_from_unset(model: dict[str, Any], name: str) -> bool:
+    """Returns whether the field was unset."""
+    names = _read_names(model.pop(UNSET_KEY)) if UNSET_KEY in model else []
+    if others := [one for one in names if one != name]:
+        model[UNSET_KEY] = msgspec.Raw(_encode(others))
+    return name in names
+
+
+def _add_to_unset(model: dict[str, Any], name: str) -> None:
+    """An invalid list stays invalid, so that the decoder rejects it as the older code does."""
+    if UNSET_KEY not in model:
+        model[UNSET_KEY] = msgspec.Raw(_encode([name]))
+        return
+    with suppress(ValueError, msgspec.MsgspecError):
+        if names := _read_names(model[UNSET_KEY]):
+            model[UNSET_KEY] = msgspec.Raw(_encode(sorted([*names, name])))
 
 
 def _edited(data: Any, path: Path, is_array: bool, edit: Callable[[Any], None]) -> Any:
@@ -363,7 +360,7 @@ def _edited(data: Any, path: Path, is_array: bool, edit: Callable[[Any], None]) 
     at: Any
     entries: Any
     selected: Any
-    (step, at), rest = path[0] if path else ("", 0), path[1:]
+    (step, at), rest = path[0] if path and path[0][0] != IN_MODEL[0] else ("", 0), path[1:]
     try:
         if step == "values":
             header, entries = _map_as_array(bytes(data))

@@ -11,27 +11,35 @@ import enum
 import json
 import types
 import typing
-from collections.abc import Callable, Iterable
-from typing import Any, Final, Literal, NamedTuple
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
 
 from msgspec import Meta
 from msgspec import inspect as seen
 
+from ..._util.models import UNSET_KEY, is_model
 from .added_values import AddedValue, added_values_in, marked_values
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
+from .compare import is_frozen
 from .generics import open_parameters
 from .json_type import JsonType
+from .model_fields import UNIONS, model_fields, outdated_pydantic
 from .table_types import TableBacked
-from .type_text import SCALARS
+from .type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, bare, constraints, has_models, type_info, with_json
 
 #: The supported types, for messages.
 SUPPORTED_TYPES: Final = (
     "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Enum, Literal, list, set, frozenset, tuple, dict, "
-    "dataclasses, NamedTuple, TypedDict, msgspec.Struct and raftify_ffi.Json"
+    "dataclasses, pydantic models, NamedTuple, TypedDict, msgspec.Struct and raftify_ffi.Json"
 )
 NOT_STATE_ADVICE: Final = (
     "Whatever commands change must be a declared field to be replicated, such as `next_id: int` for a counter. "
     "Keep only what is not state, such as a logger, at module level or in a ClassVar"
+)
+_JSON_ADVICE: Final = "raftify_ffi.Json, as in `dict[str, Json]`"
+_MODEL_FIELD_ADVICE: Final = (
+    "Declare the field with a supported type, such as str, and check it in a field_validator. For a URL, return "
+    "`str(TypeAdapter(HttpUrl).validate_python(value))` from it"
 )
 #: What to write instead of the common collections that are not supported.
 _REPLACEMENTS: Final[dict[object, str]] = {
@@ -41,18 +49,8 @@ _REPLACEMENTS: Final[dict[object, str]] = {
     collections.deque: "Use a list, with `pop(0)` for `popleft()`",
 }
 
-_SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}
-_COLLECTION_TYPES: Final[dict[type[seen.Type], Any]] = {
-    seen.ListType: list,
-    seen.SetType: set,
-    seen.FrozenSetType: frozenset,
-}
 #: The Python types that msgspec writes and reads without a loss if a value has exactly that type.
 _LOSSLESS_TYPES: Final = {type(seen.type_info(cls)): cls for cls in (type(None), bool, int, float, str, bytes)}
-
-#: The constraints that are part of a type's text. The list is fixed, because constraints added by a later msgspec would
-#: otherwise change the text of every type.
-_CONSTRAINT_NAMES: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
 
 
 class Kind(NamedTuple):
@@ -112,6 +110,10 @@ class Kind(NamedTuple):
     hidden_values: tuple[AddedValue, ...] = ()
     #: The text and the class of each record and enum in it, for messages.
     classes: tuple[tuple[str, Any], ...] = ()
+    #: Whether it contains a pydantic model, which msgspec does not support natively.
+    models: bool = False
+    #: Whether it is the type of an argument. Only then do `info` and `text` have the constraints of models.
+    is_argument: bool = False
 
     @property
     def marks(self) -> dict[int, str]:
@@ -127,7 +129,7 @@ class _TypeWalk:
 
     def __init__(self, version: int | None = None) -> None:
         self._version = version
-        self.has_additions = self.named_tuples = self.times = self.json = False
+        self.has_additions = self.named_tuples = self.times = self.json = self.models = False
         self.fixed = True
         self.sets = self.ints = self.floats = self.nans = self.records = self.dataclasses = self.dates = self.hooks = (
             self.unassigned
@@ -144,14 +146,14 @@ class _TypeWalk:
         self.has_added_values |= bool(marked)
         hidden = [value for value, version in marked.items() if self._version is not None and version > self._version]
         kind = bare(kind)
-        if (name := _SCALAR_NAMES.get(type(kind))) is not None:
+        if (name := SCALAR_NAMES.get(type(kind))) is not None:
             self.ints |= isinstance(kind, seen.IntType)
             self.floats |= isinstance(kind, seen.FloatType)
             self.nans |= isinstance(kind, (seen.FloatType, seen.DecimalType))
             self.dates |= isinstance(kind, seen.DateTimeType)
             self.times |= isinstance(kind, (seen.DateTimeType, seen.TimeType))
             return name + _limits(kind)
-        if (collection := _COLLECTION_TYPES.get(type(kind))) is not None:
+        if (collection := COLLECTION_TYPES.get(type(kind))) is not None:
             self.sets |= not isinstance(kind, seen.ListType)
             self.fixed &= isinstance(kind, seen.FrozenSetType)
             item: seen.Type = kind.item_type  # type: ignore[attr-defined]
@@ -168,6 +170,8 @@ class _TypeWalk:
                     "dict keys must be scalars, tuples or NamedTuples, so that clients in any language can read them; "
                     "make the key's class a NamedTuple"
                 )
+            if has_models(kind.key_type):
+                raise TypeError("a dict key cannot contain a pydantic model; use a NamedTuple")
             self.fixed = False
             key, value = self._hashable(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
             return f"dict[{key}, {value}]{_limits(kind)}"
@@ -185,10 +189,12 @@ class _TypeWalk:
             text = self._class(kind, path)
             self.classes.append((text, typing.get_origin(kind.cls) or kind.cls))
             return text
+        is_in_model = bool(self._within) and is_model(self._within[-1])
         if isinstance(kind, seen.AnyType):
+            json_type = "pydantic.JsonValue, as in `dict[str, JsonValue]`" if is_in_model else _JSON_ADVICE
             raise TypeError(
                 "Any is not supported, nor is a list or dict without item types; write list[int], for example. "
-                "For any JSON value, use raftify_ffi.Json, as in `dict[str, Json]`. "
+                f"For any JSON value, use {json_type}. "
                 f"Supported types: {SUPPORTED_TYPES}"
             )
         named = getattr(kind, "cls", None)
@@ -208,12 +214,9 @@ class _TypeWalk:
                 f"{name} derives from Replicated, so it can only be the type of a field or of a dict's values: "
                 f"`one: {name}`, `many: dict[str, {name}]`"
             )
-        if hasattr(named, "model_dump"):
-            raise TypeError(
-                f"{name} is not supported, because it is a pydantic model; annotate it as raftify_ffi.Json, pass "
-                f'`model.model_dump(mode="json")`, and read it back with `{name}.model_validate(value)`'
-            )
-        advice = _REPLACEMENTS.get(origin, NOT_STATE_ADVICE)
+        if hasattr(named, "__fields_set__"):
+            raise outdated_pydantic(name)
+        advice = _REPLACEMENTS.get(origin, _MODEL_FIELD_ADVICE if is_in_model else NOT_STATE_ADVICE)
         raise TypeError(
             f"{name} is not supported, because it cannot be serialized and restored unchanged. {advice}. "
             f"Supported types: {SUPPORTED_TYPES}"
@@ -251,6 +254,9 @@ class _TypeWalk:
             self.fixed &= cls.__struct_config__.frozen
             ordered = kind.array_like
             tag = "" if kind.tag is None else f"{kind.tag_field}={json.dumps(kind.tag)}"
+        elif isinstance(kind, ModelType):
+            self.models = True
+            self.fixed &= is_frozen(cls)
         elif isinstance(kind, seen.DataclassType):
             if not hasattr(cls, "__dataclass_params__"):
                 raise TypeError(
@@ -271,10 +277,10 @@ class _TypeWalk:
         absent = isinstance(kind, seen.TypedDictType)
         marked = marked_fields(cls)
         self.has_additions |= bool(marked)
-        fields = []
+        fields = [f"{UNSET_KEY}?: list[str]"] if isinstance(kind, ModelType) else []
         for one in kind.fields:
             enums = dict(self.enums)
-            text = self.text(one.type, f"{path}.{one.encode_name}")
+            text = self._field(cls, one, path)
             if one.name in marked and self._version is not None and marked[one.name][1] > self._version:
                 self.enums = enums
             else:
@@ -283,29 +289,13 @@ class _TypeWalk:
         named = ", ".join(filter(None, [tag, *(fields if ordered else sorted(fields))]))
         return f"({named})" if ordered else f"{{{named}}}"
 
-
-def bare(kind: seen.Type) -> seen.Type:
-    """Returns the type without the metadata of `Annotated`."""
-    while isinstance(kind, seen.Metadata):
-        kind = kind.type
-    return kind
-
-
-def rebuilt(kind: Any, inner: Callable[[seen.Type], Any]) -> Any:
-    """Converts a result of `type_info` back to an annotation, without its constraints. `inner` converts the types
-    within a container. The type must not be a union.
-    """
-    if type(kind) in _SCALAR_NAMES:
-        return SCALARS[_SCALAR_NAMES[type(kind)]]
-    if type(kind) in _COLLECTION_TYPES:
-        return _COLLECTION_TYPES[type(kind)][inner(kind.item_type)]
-    if isinstance(kind, seen.VarTupleType):
-        return tuple[inner(kind.item_type), ...]  # type: ignore[misc]
-    if isinstance(kind, seen.TupleType):
-        return tuple[tuple(map(inner, kind.item_types))]  # type: ignore[misc]
-    if isinstance(kind, seen.DictType):
-        return dict[inner(kind.key_type), inner(kind.value_type)]  # type: ignore[misc]
-    return Literal[kind.values] if isinstance(kind, seen.LiteralType) else kind.cls
+    def _field(self, cls: type[Any], field: seen.Field, path: str) -> str:
+        try:
+            return self.text(field.type, f"{path}.{field.encode_name}")
+        except TypeError as error:
+            if not is_model(cls):
+                raise
+            raise TypeError(f"{cls.__name__}.{field.name}: {error}") from None
 
 
 def _member_path(kind: seen.Type) -> str:
@@ -315,15 +305,11 @@ def _member_path(kind: seen.Type) -> str:
         return f"[{kind.tag}]"
     if isinstance(kind, seen.EnumType):
         return "[str]" if any(isinstance(one.value, str) for one in kind.cls) else "[int]"
-    return "[item]" if type(kind) in _COLLECTION_TYPES or isinstance(kind, seen.VarTupleType) else ""
+    return "[item]" if type(kind) in COLLECTION_TYPES or isinstance(kind, seen.VarTupleType) else ""
 
 
 def _values(values: Iterable[Any]) -> str:
     return " | ".join(sorted(json.dumps(value) for value in values))
-
-
-def constraints(kind: object) -> dict[str, Any]:
-    return {name: limit for name in _CONSTRAINT_NAMES if (limit := getattr(kind, name, None)) is not None}
 
 
 def _limits(kind: seen.Type | Meta) -> str:
@@ -347,18 +333,39 @@ def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
         if has_tuple and any(map(_limits, metadata)):
             raise TypeError("a union cannot have both a fixed-length tuple and a type with limits; use a NamedTuple")
     cls = origin or annotation
-    if isinstance(cls, type) and not hasattr(cls, "__raftify__"):
+    if is_model(cls):
+        inner += [field.annotation for field in model_fields(cls)]
+    elif isinstance(cls, type) and not hasattr(cls, "__raftify__"):
+        hints = {}
         with contextlib.suppress(Exception):  # msgspec resolves these itself, and reports what is wrong
-            inner += typing.get_type_hints(cls, include_extras=True).values()
+            hints = typing.get_type_hints(cls, include_extras=True)
+        for name, hint in hints.items():
+            _reject_models_in_unions(f"{cls.__name__}.{name}", hint)
+        inner += hints.values()
     for one in inner:
         _reject_crashing_unions(one, visited)
 
 
-def analyze_type(annotation: Any, version: int | None = None) -> Kind:
+def _reject_models_in_unions(where: str, annotation: Any) -> None:
+    """msgspec inspects the fields of other records itself, and accepts a class that it does not know only beside None."""
+    origin, inner = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is typing.ClassVar:
+        return
+    if origin in UNIONS and any(map(is_model, inner)) and sum(one is not type(None) for one in inner) > 1:
+        raise TypeError(
+            f"{where} is a union of a pydantic model and a type other than None, which this kind of record cannot "
+            "have; use one optional field for each member"
+        )
+    for one in inner:
+        _reject_models_in_unions(where, one)
+
+
+def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bool = False) -> Kind:
     """Inspects an annotation. Raises `TypeError` for an unsupported type."""
     reject_misplaced(annotation)
     _reject_crashing_unions(annotation, [])
-    info = seen.type_info(annotation)
+    annotation = with_json(annotation)
+    info = type_info(annotation, is_argument=is_argument)
     kind = bare(info)
     found = _TypeWalk(version)
     text = found.text(info)
@@ -389,7 +396,9 @@ def analyze_type(annotation: Any, version: int | None = None) -> Kind:
         scalar=all(type(bare(part)) in _LOSSLESS_TYPES for part in parts),
         exact=frozenset(_LOSSLESS_TYPES[type(part)] for part in parts) if plain else frozenset(),
         flat=frozenset(
-            part.cls for part in parts if isinstance(part, _RECORD_KINDS) and all(map(_is_plain, part.fields))
+            part.cls
+            for part in parts
+            if isinstance(part, _RECORD_KINDS) and not found.models and all(map(_is_plain, part.fields))
         ),
         container=containers.get(type(kind)) if not _limits(kind) else None,
         version=version,
@@ -398,12 +407,16 @@ def analyze_type(annotation: Any, version: int | None = None) -> Kind:
         added_values=values,
         hidden_values=tuple(one for one in values if version is not None and one.version > version),
         classes=tuple(found.classes),
+        models=found.models,
+        is_argument=is_argument,
     )
 
 
 def kind_at(kind: Kind, version: int) -> Kind:
     """Returns the type as a class version sees it: without the fields and values that were added later."""
-    return analyze_type(kind.annotation, version) if max(kind.marks, default=0) > version else kind
+    if max(kind.marks, default=0) <= version:
+        return kind
+    return analyze_type(kind.annotation, version, is_argument=kind.is_argument)
 
 
 class OlderKinds:
@@ -416,7 +429,7 @@ class OlderKinds:
         if not (kind.additions or kind.added_values):
             return kind
 
-        key = kind.text, kind.classes, version  # an annotation need not be hashable
+        key = kind.text, kind.classes, kind.is_argument, version  # an annotation need not be hashable
         known = self._known.get(key)
         if known is None or known.annotation != kind.annotation:
             known = self._known[key] = kind_at(kind, version)

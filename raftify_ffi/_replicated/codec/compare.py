@@ -11,7 +11,7 @@ import enum
 import functools
 import reprlib
 import types
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from itertools import chain, compress, repeat
@@ -23,7 +23,10 @@ import msgspec
 from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
+from ..._util.models import is_model, undeclared_attributes
 from ..._util.numpy_numbers import encode_numpy, without_numpy
+from .defaults import is_constant_factory
+from .model_fields import model_fields
 from .table_types import UnpackedTable
 
 _encode: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
@@ -36,6 +39,7 @@ _COLLECTIONS: Final = (*_SEQUENCES, *SETS)
 #: The `tzinfo` and `fold` of times for which `==` is enough.
 _PLAIN_ZONES: Final = ((None, 0), (timezone.utc, 0))
 _zone_of: Final = attrgetter("tzinfo", "fold")
+_fields_set_of: Final = attrgetter("__pydantic_fields_set__")
 #: The keys and values of a dict up to this size are compared as one column, which saves most of the calls.
 _MAX_SMALL_DICT_ITEMS: Final = 8
 _MISSING: Final[Any] = dataclasses.MISSING
@@ -51,22 +55,39 @@ _shortened: Final = reprlib.Repr()
 _shortened.maxother = 120
 
 
+is_model_class: Final = _cached(is_model)
+
+
 @_cached
 def field_names(cls: type[Any]) -> tuple[str, ...] | None:
-    """Returns the fields of a dataclass or a Struct, and None for any other class."""
+    """Returns the fields of a dataclass, a Struct or a pydantic model, and None for any other class."""
+    if is_model_class(cls):
+        return tuple(cls.model_fields)
     if issubclass(cls, msgspec.Struct):
         return cls.__struct_fields__
     return tuple(field.name for field in dataclasses.fields(cls)) if dataclasses.is_dataclass(cls) else None
 
 
-def is_immutable(value: Any) -> bool:
-    """Returns whether a value of a supported type, and everything in it, can never change."""
+def is_frozen(cls: Any) -> bool:
+    """Returns whether the fields of a tuple, dataclass, Struct or pydantic model cannot be assigned."""
+    if issubclass(cls, tuple):
+        return True
+    if is_model_class(cls):
+        return bool(cls.model_config.get("frozen"))
+    return bool((cls.__struct_config__ if issubclass(cls, msgspec.Struct) else cls.__dataclass_params__).frozen)
+
+
+def is_immutable(value: Any, models: Container[type] | None = None) -> bool:
+    """Returns whether a value of a supported type, and everything in it, can never change. If `models` is given, no
+    other pydantic model counts as supported.
+    """
     if isinstance(value, (tuple, frozenset)):
-        return all(map(is_immutable, value))
+        return all(is_immutable(item, models) for item in value)
+    if models is not None and is_model_class(type(value)) and type(value) not in models:
+        return False
     if (names := field_names(type(value))) is None:
         return type(value) in _SCALARS or isinstance(value, (datetime, time, enum.Enum))
-    options = value.__struct_config__ if isinstance(value, msgspec.Struct) else value.__dataclass_params__
-    return bool(options.frozen) and all(is_immutable(getattr(value, name)) for name in names)
+    return is_frozen(type(value)) and all(is_immutable(getattr(value, name), models) for name in names)
 
 
 def identical(value: Any, decoded: Any) -> bool:
@@ -138,6 +159,8 @@ def _identical_of(kind: type[Any], left: list[Any], right: list[Any]) -> bool:
     names = field_names(kind)
     if names is None or has_extra_attributes(kind, left + right):
         return False
+    if is_model_class(kind) and list(map(_fields_set_of, left)) != list(map(_fields_set_of, right)):
+        return False
     return all(_identical(list(map(get, left)), list(map(get, right))) for get in map(attrgetter, names))
 
 
@@ -163,6 +186,8 @@ def extra_slots(cls: type[Any]) -> tuple[str, ...]:
 def has_extra_attributes(cls: type[Any], records: list[Any]) -> bool:
     if cls.__dictoffset__ and not set(chain.from_iterable(map(vars, records))).issubset(field_names(cls) or ()):
         return True
+    if is_model_class(cls) and any(map(undeclared_attributes, records)):
+        return True
     return bool(extra_slots(cls))
 
 
@@ -174,7 +199,7 @@ def _extra_attributes(record: Any) -> dict[str, Any]:
     for name, value in getattr(record, "__dict__", {}).items():
         if name not in ignored and not isinstance(getattr(cls, name, None), functools.cached_property):
             found[name] = value
-    return found
+    return found | undeclared_attributes(record) if is_model_class(cls) else found
 
 
 class _Walk:
@@ -193,6 +218,8 @@ class _Walk:
             else:
                 yield from self._named(value, entries, decoded_entries)
             yield from self.attributes(value, decoded)
+            if self._exact and is_model_class(type(value)):
+                yield from _fields_set_changes(value, decoded)
         elif isinstance(value, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
             yield from self._items(value, decoded)
             yield from self.attributes(value, decoded)
@@ -239,6 +266,11 @@ class _Walk:
         return _encode(value) == _encode(decoded) if kind is float or kind is Decimal else bool(value == decoded)
 
 
+def _fields_set_changes(model: Any, decoded: Any) -> Iterator[str]:
+    for name in sorted(_fields_set_of(model) ^ _fields_set_of(decoded)):
+        yield f"a {type(model).__name__} whose model_fields_set would be restored with a change in {name!r}"
+
+
 def _attribute_differs(value: Any, decoded: Any) -> bool:
     """`__post_init__` may derive an attribute of any type. A value without a usable `==` counts as unchanged."""
     kind: Any = type(value)
@@ -274,6 +306,10 @@ def _member(value: Any, name: Any) -> str:
 
 def _is_default(record: Any, name: Any, value: Any) -> bool:
     """Whether a field has its default. During a rolling upgrade, callers pass the next version's dataclass."""
+    if is_model_class(type(record)):
+        declared = (field for field in model_fields(type(record)) if field.name == name)
+        return any(value == (one.factory() if is_constant_factory(one.factory) else one.default) for one in declared)
+
     fields: Sequence[Any] = ()
     if isinstance(record, msgspec.Struct):
         fields = msgspec.structs.fields(record)
@@ -306,7 +342,7 @@ def _converts_to(value: Any, decoded: Any) -> bool:
 
 
 def _sort_key(value: Any) -> bytes:
-    return _encode(ordered(value, digits=True, offsets=True))
+    return _encode(ordered(value, digits=True, offsets=True, models=True))
 
 
 def _changed(value: Any, decoded: Any) -> str:

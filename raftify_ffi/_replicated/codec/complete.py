@@ -17,9 +17,10 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
+from ..._util.models import UNSET_KEY
 from .added_values import types_within
-from .annotations import bare, rebuilt
 from .stored import takes_ints
+from .type_info import ModelType, bare, rebuilt
 
 #: In a union with `float`, this takes the integers, and rejects them all.
 _NO_INT: Final[Any] = Annotated[int, msgspec.Meta(ge=1, le=0)]
@@ -100,6 +101,8 @@ def _record(info: Any, selects_by_tag: bool) -> Any:
         return _array_of(list(fields.values()))
     if isinstance(info, seen.TypedDictType):
         return _struct_of(fields, {one.encode_name for one in info.fields if not one.required})
+    if isinstance(info, ModelType):
+        return _struct_of(fields | {UNSET_KEY: msgspec.Raw}, {UNSET_KEY})
     return _struct_of(fields, set())
 
 

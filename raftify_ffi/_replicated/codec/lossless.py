@@ -23,11 +23,14 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
+from ..._util.models import is_pydantic_utc
 from .added_values import types_within
-from .annotations import Kind, bare, constraints
+from .annotations import Kind
+from .coders import decoder, encoder
 from .compare import EXACT_EQUALITY_TYPES
 from .json_type import JSON_SCALARS, MAX_ARGUMENT_DEPTH, JsonType, is_json
 from .records import class_of, is_plain_record
+from .type_info import ModelType, bare, constraints
 
 _encode: Final = msgpack.Encoder().encode
 #: Besides constraints and `__post_init__`, large integers and lone surrogates cause these.
@@ -58,6 +61,7 @@ class LosslessEncoder:
     def __init__(self, annotation: Any, info: seen.Type, kinds: Collection[Kind]) -> None:
         self._annotation = annotation
         self._info = info
+        self._encode = encoder(models=any(kind.models for kind in kinds))
         self._has_hooks = any(kind.hooks for kind in kinds)
         #: A type with an `init=False` field is encoded through `ordered`, which also sorts its sets.
         self._sorts_sets = any(kind.unassigned for kind in kinds) and any(kind.sets for kind in kinds)
@@ -71,14 +75,14 @@ class LosslessEncoder:
 
     @cached_property
     def _decode(self) -> Callable[[bytes], Any]:
-        return msgpack.Decoder(self._annotation).decode
+        return decoder(self._annotation, self._info)
 
     def encode(self, value: Any) -> bytes | None:
         """Returns the encoded value, or None if it may need a conversion or be invalid."""
         try:
             if not self.accepts(value):
                 return None
-            data = _encode(value)
+            data = self._encode(value)
             if self._has_hooks and not self._survives_hooks(data):
                 return None
             return data
@@ -88,7 +92,7 @@ class LosslessEncoder:
     def _survives_hooks(self, data: bytes) -> bool:
         """Two accepted values are identical if their encodings are equal."""
         decoded = self._decode(data)
-        return self.accepts(decoded) and _encode(decoded) == data
+        return self.accepts(decoded) and self._encode(decoded) == data
 
 
 def is_lossless(info: seen.Type, value: Any) -> bool:
@@ -139,15 +143,15 @@ def _as_test_of_all(check: _Check) -> Callable[[Iterable[Any]], bool]:
     return all_pass
 
 
-def _check_of(info: Any, depth: int) -> _Check:
+def _check_of(info: Any, depth: int, in_model: bool = False) -> _Check:
     """Builds the check for a result of `type_info`. Its values may have `depth` levels."""
     info = bare(info)
     if isinstance(info, seen.UnionType):
-        return _union_check(info, depth)
+        return _union_check(info, depth, in_model)
     if type(info) in _SCALARS:
         return _scalar_check(_SCALARS[type(info)], constraints(info))
     if type(info) in _TIMES:
-        return _Check(test=_time_test(_TIMES[type(info)], info.tz))
+        return _Check(test=_time_test(_TIMES[type(info)], info.tz, in_model))
     if isinstance(info, seen.EnumType):
         return _enum_check(info.cls)
     if isinstance(info, seen.LiteralType):
@@ -156,17 +160,17 @@ def _check_of(info: Any, depth: int) -> _Check:
         return _Check(JSON_SCALARS, partial(is_json, depth=min(depth, info.cls.depth)))
     if depth == 0:
         return _Check()
-    return _Check(test=_container_test(info, depth - 1))
+    return _Check(test=_container_test(info, depth - 1, in_model or isinstance(info, ModelType)))
 
 
-def _union_check(info: seen.UnionType, depth: int) -> _Check:
+def _union_check(info: seen.UnionType, depth: int, in_model: bool) -> _Check:
     members = [bare(one) for one in info.types]
     constrained = {type(one) for one in members if constraints(one)}
     kinds = list(map(type, members))
     if any(kinds.count(kind) > 1 or seen.LiteralType in kinds for kind in constrained):
         return _Check()  # the decoder may apply one member's constraints to the values of another
 
-    checks = [_check_of(one, depth) for one in members]
+    checks = [_check_of(one, depth, in_model) for one in members]
     classes = frozenset(cls for check in checks for cls in check.classes)
     tests = [check.test for check in checks if check.test is not _reject]
     if not tests:
@@ -200,7 +204,8 @@ def _scalar_check(cls: type, limits: dict[str, Any]) -> _Check:
     )
 
 
-def _time_test(cls: type[Any], requires_zone: bool | None) -> _Test:
+def _time_test(cls: type[Any], requires_zone: bool | None, in_model: bool) -> _Test:
+    """pydantic parses UTC to a zone of its own, which behaves like `timezone.utc`."""
     allows_utc = requires_zone is not False
     allows_naive = requires_zone is not True
 
@@ -209,7 +214,9 @@ def _time_test(cls: type[Any], requires_zone: bool | None) -> _Test:
             return False
         if value.tzinfo is timezone.utc:
             return allows_utc
-        return allows_naive and value.tzinfo is None
+        if value.tzinfo is None:
+            return allows_naive
+        return in_model and allows_utc and is_pydantic_utc(value.tzinfo)
 
     return is_utc_or_naive
 
@@ -245,19 +252,19 @@ def _literal_check(literals: tuple[Any, ...]) -> _Check:
 # ---- containers and records ------------------------------------------------------------------------------------------
 
 
-def _container_test(info: Any, depth: int) -> _Test:
+def _container_test(info: Any, depth: int, in_model: bool) -> _Test:
     if type(info) in _SEQUENCES:
-        items = _check_of(info.item_type, depth)
+        items = _check_of(info.item_type, depth, in_model)
         return _with_length_limits(info, _items_test(_SEQUENCES[type(info)], items))
     if type(info) in _SETS:
-        items = _set_item_check(_check_of(info.item_type, depth))
+        items = _set_item_check(_check_of(info.item_type, depth, in_model))
         return _with_length_limits(info, _items_test(_SETS[type(info)], items))
     if isinstance(info, seen.DictType):
-        return _with_length_limits(info, _dict_test(info, depth))
+        return _with_length_limits(info, _dict_test(info, depth, in_model))
     if isinstance(info, seen.TupleType):
-        return _tuple_test(tuple, [_check_of(one, depth) for one in info.item_types])
+        return _tuple_test(tuple, [_check_of(one, depth, in_model) for one in info.item_types])
 
-    fields = {one.name: _check_of(one.type, depth) for one in info.fields}
+    fields = {one.name: _check_of(one.type, depth, in_model) for one in info.fields}
     if isinstance(info, seen.TypedDictType):
         return _typed_dict_test(fields, {one.name for one in info.fields if one.required})
 
@@ -266,6 +273,8 @@ def _container_test(info: Any, depth: int) -> _Test:
         return _reject
     if isinstance(info, seen.NamedTupleType):
         return _tuple_test(cls, list(fields.values()))
+    if isinstance(info, ModelType):
+        return _model_test(cls, fields)
     return _attributes_test(cls, fields) if cls.__dictoffset__ else _slots_test(cls, fields)
 
 
@@ -288,13 +297,13 @@ def _items_test(cls: type[Any], item_check: _Check) -> _Test:
     return lambda value: type(value) is cls and all_pass(value)
 
 
-def _dict_test(info: seen.DictType, depth: int) -> _Test:
+def _dict_test(info: seen.DictType, depth: int, in_model: bool) -> _Test:
     key_types = (one for one, _, _ in types_within(info.key_type))
     if any(isinstance(one, (seen.DataclassType, seen.StructType)) for one in key_types):
         return _reject  # a map in a key cannot be decoded without its type
 
-    keys_pass = _as_test_of_all(_check_of(info.key_type, depth))
-    values_pass = _as_test_of_all(_check_of(info.value_type, depth))
+    keys_pass = _as_test_of_all(_check_of(info.key_type, depth, in_model))
+    values_pass = _as_test_of_all(_check_of(info.value_type, depth, in_model))
     return lambda value: type(value) is dict and keys_pass(value) and values_pass(value.values())
 
 
@@ -347,6 +356,16 @@ def _attributes_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:
         return len(attributes) == count
 
     return attributes_pass
+
+
+def _model_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:
+    attributes_pass = _attributes_test(cls, checks)
+    names = set(checks)
+
+    def model_passes(value: Any) -> bool:
+        return attributes_pass(value) and value.__pydantic_fields_set__ <= names and not value.__pydantic_extra__
+
+    return model_passes
 
 
 def _slots_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:

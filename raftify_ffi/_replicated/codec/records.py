@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import inspect
 import types
@@ -10,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from .compare import extra_slots, field_names
+from .compare import extra_slots, field_names, is_model_class
 
 
 class FieldWrapper:
@@ -26,7 +27,7 @@ def class_of(info: Any) -> Any:
 
 
 def is_plain_record(cls: Any) -> bool:
-    """Whether a dataclass, Struct or NamedTuple keeps all its fields in one place, and accessing
+    """Whether a record keeps all its fields in one place, and accessing
     them runs no code of the application. That place is its `__dict__` if it has one.
     """
     has_dict = bool(cls.__dictoffset__)
@@ -41,7 +42,8 @@ def is_plain_record(cls: Any) -> bool:
     is_struct = issubclass(cls, msgspec.Struct)
     if not is_struct and cls.__new__ is not object.__new__:
         return False  # it may derive from a built-in type, which msgspec would encode instead
-    if hasattr(cls, "__getattr__") or cls.__getattribute__ is not object.__getattribute__:
+    has_fallback = hasattr(cls, "__getattr__") and not is_model_class(cls)  # every model has one
+    if has_fallback or cls.__getattribute__ is not object.__getattribute__:
         return False
 
     class_variables = set(getattr(cls, "__dataclass_fields__", ())).difference(names)
@@ -61,6 +63,17 @@ def is_only_data(cls: Any) -> bool:
         return True
     has_own_constructor = issubclass(cls, tuple) and "_fields" not in vars(cls)
     return is_plain_record(cls) and not has_own_constructor and not hasattr(cls, "__post_init__")
+
+
+def slot_fields(cls: Any) -> set[str]:
+    """Returns the fields that a record keeps in slots."""
+    names = field_names(cls) or ()
+    return {name for name in names if isinstance(_class_attribute(cls, name), types.MemberDescriptorType)}
+
+
+def mixes_slots_and_dict(cls: Any) -> bool:
+    """Whether a class is a dataclass that has both a `__dict__` and fields in slots."""
+    return dataclasses.is_dataclass(cls) and cls.__dictoffset__ != 0 and bool(slot_fields(cls))  # type: ignore[union-attr]
 
 
 def _class_attribute(cls: Any, name: str) -> Any:

@@ -9,17 +9,14 @@ import msgspec
 from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
-from ..._util.numpy_numbers import encode_numpy
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from .annotations import Kind
+from .coders import encoder
 from .compare import identical, loss
 from .table_types import TableBacked
 from .values import Codec, is_exact, types_in
 
 _encode: Final = msgpack.Encoder().encode
-#: Only queries may return numpy's numbers. A command that returns one fails, and old entries must
-#: replay to that result.
-_encode_query_result: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
 
 
 class ResultEncoder:
@@ -39,7 +36,7 @@ class ResultEncoder:
         data = self._encode_lossless(value)
         if data is None:
             return self._convert(value, state)
-        return _canonical(self._codec.read(data)) if kind.sets else data
+        return self._canonical(self._codec.read(data)) if kind.sets else data
 
     def _convert(self, value: Any, state: Any) -> bytes:
         """Converts a value to the declared type, or raises."""
@@ -79,8 +76,10 @@ class ResultEncoder:
         return data if is_unchanged else None
 
     def _convert_exactly(self, value: Any, is_strict: bool) -> bytes:
-        encoder = _encode_query_result if RUNNING.asks else _encode
-        data, decoded = self._codec.round_trip(value, keep_ints=False, encoder=encoder)
+        # Only queries may return numpy's numbers. A command that returns one fails, and old entries must
+        # replay to that result.
+        encode = encoder(models=self._kind.models, numpy=bool(RUNNING.asks))
+        data, decoded = self._codec.round_trip(value, keep_ints=False, encoder=encode)
 
         if not identical(value, decoded):
             self._reject_undeclared_sets(value)
@@ -89,25 +88,24 @@ class ResultEncoder:
                 raise TypeError(f"it contains {lost}")
             if lost:
                 return self._convert_in_format_1(value)
-            data = _canonical(decoded) if self._kind.dataclasses else self._codec.encode(decoded)
+            data = self._canonical(decoded) if self._kind.dataclasses else self._codec.encode(decoded)
 
-        return _canonical(decoded) if self._kind.sets else data
+        return self._canonical(decoded) if self._kind.sets else data
 
     def _convert_in_format_1(self, value: Any) -> bytes:
         self._reject_undeclared_sets(value)
         data, decoded = self._codec.round_trip_in_format_1(value)
         if self._kind.sets:
-            return _encode(ordered(decoded, digits=True))
+            return _encode(ordered(decoded, digits=True, models=self._kind.models))
         if self._kind.floats:
             # An int in a float field has become a float on nodes that have restored a snapshot since.
             return self._codec.round_trip_in_format_1(decoded)[0]
         return data
 
     def _reject_undeclared_sets(self, value: Any) -> None:
-        if not self._kind.sets and not types_in(value).isdisjoint(SETS):
+        if not self._kind.sets and not types_in(value, self._kind.models).isdisjoint(SETS):
             raise TypeError("the order of a set differs between nodes; use sorted(…)")
 
-
-def _canonical(value: Any) -> bytes:
-    """Encodes a value with its sets sorted, and with the defaults that only its classes hold."""
-    return _encode(ordered(value, digits=True, offsets=True))
+    def _canonical(self, value: Any) -> bytes:
+        """Encodes a value with its sets sorted, and with the defaults that only its classes hold."""
+        return _encode(ordered(value, digits=True, offsets=True, models=self._kind.models))

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import typing
 from functools import cached_property
-from typing import Annotated, Any, Final, NamedTuple, Union
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from .annotations import Kind, analyze_type, bare, constraints, rebuilt
+from ..._util.models import UNSET_KEY, unset_names
+from .annotations import Kind, analyze_type
 from .compare import has_extra_attributes
 from .json_type import JsonType, json_type
+from .type_info import ModelType, annotation_of, bare, constraints, type_info
 from .values import Codec
 
 _PYTHON_TYPES: Final[dict[type[seen.Type], Any]] = {
@@ -43,7 +45,7 @@ class Items(NamedTuple):
 
 
 class Record(NamedTuple):
-    """The contents of a dataclass, Struct, TypedDict, NamedTuple or fixed-length tuple."""
+    """The contents of a dataclass, model, Struct, TypedDict, NamedTuple or fixed-length tuple."""
 
     is_map: bool
     #: For each field: its encoded name (empty in an array), its type and its value.
@@ -67,7 +69,7 @@ class Shape:
     @cached_property
     def _members(self) -> dict[type, Any]:
         """The members of the union, or the type itself, by the class of their values."""
-        info = bare(seen.type_info(self.kind.annotation))
+        info = bare(type_info(self.kind.annotation))
         members: list[Any] = [bare(one) for one in info.types] if isinstance(info, seen.UnionType) else [info]
         for cls in [getattr(one, "cls", None) for one in members]:
             if isinstance(cls, JsonType) and cls.depth:
@@ -82,7 +84,7 @@ class Shape:
 
     def _shape_of(self, info: seen.Type) -> Shape:
         if id(info) not in self._inner:  # `_members` keeps `info` alive
-            self._inner[id(info)] = self._nested(_annotation_of(info))
+            self._inner[id(info)] = self._nested(annotation_of(info))
         return self._inner[id(info)]
 
     def _member(self, cls: type, length: int) -> Any:
@@ -136,20 +138,15 @@ class Shape:
             return None
         if isinstance(info, seen.StructType) and info.tag_field is not None:
             fields.insert(0, (info.tag_field, self._nested(type(info.tag)), info.tag))
+        if isinstance(info, ModelType):
+            if not value.model_fields_set <= {one.name for one in info.fields}:
+                return None
+            if unset := [name for name in unset_names(value) if name not in hidden]:
+                fields.append((UNSET_KEY, self._shape_of(_NAMES), unset))
         is_map = not getattr(info, "array_like", False)
         named = [(msgpack.encode(name) if is_map else b"", shape, item) for name, shape, item in fields]
         return Record(is_map, named, {one.name: self._shape_of(one.type) for one in active})
 
 
 _UNSET: Final[Any] = msgspec.UNSET
-
-
-def _annotation_of(info: Any) -> Any:
-    """Converts the result of `type_info`, in which generics and forward references are resolved, to an annotation."""
-    if isinstance(info, seen.Metadata) and info.extra:
-        return Annotated[_annotation_of(info.type), msgspec.Meta(extra=info.extra)]
-    info = bare(info)
-    if isinstance(info, seen.UnionType):
-        return Union[tuple(map(_annotation_of, info.types))]  # noqa: UP007  (the members are only known at run time)
-    base = rebuilt(info, _annotation_of)
-    return Annotated[base, msgspec.Meta(**limits)] if (limits := constraints(info)) else base
+_NAMES: Final = seen.ListType(seen.StrType())

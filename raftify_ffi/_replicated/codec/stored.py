@@ -8,20 +8,24 @@ that do neither, and then builds the real objects.
 from __future__ import annotations
 
 import collections
+import copy
 import dataclasses
+import functools
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final, Union
 
 import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from .annotations import bare, rebuilt
-from .compare import field_names
+from ..._util.models import UNSET_KEY, new_model
+from .compare import field_names, is_model_class
+from .model_fields import model_fields
+from .type_info import ModelType, bare, rebuilt, type_info
 from .type_text import typed_dict
 
-#: The class attribute in which the stand-in for a dataclass, Struct or NamedTuple keeps the real class.
+#: The class attribute in which the stand-in for a record keeps the real class.
 _REAL_CLASS_ATTRIBUTE: Final = "__stands_in_for__"
 
 
@@ -31,7 +35,7 @@ class StoredDecoder:
     def __init__(self, annotation: Any, encode: Callable[[Any], bytes], keep_ints: bool) -> None:
         self._encode = encode
         self._keep_ints = keep_ints
-        self._type = stand_in = self._stand_in(seen.type_info(annotation))
+        self._type = stand_in = self._stand_in(type_info(annotation))
         self._strict = msgpack.Decoder(stand_in).decode
         self._lenient = msgpack.Decoder(stand_in, strict=False).decode
 
@@ -79,6 +83,10 @@ class StoredDecoder:
     def _build_record(self, cls: Any, record: Any) -> Any:
         if isinstance(record, tuple):
             return tuple.__new__(cls, map(self._build, record))
+        if is_model_class(cls):
+            values = map(self._build, msgspec.structs.astuple(record))
+            return construct(cls, dict(zip((*(field_names(cls) or ()), UNSET_KEY), values)))
+
         stored = {name: getattr(record, name) for name in field_names(cls) or ()}
         fields = {name: self._build(value) for name, value in stored.items()}
         if not hasattr(cls, "__post_init__"):
@@ -107,12 +115,37 @@ def _record_like(kind: Any, cls: Any, annotations: dict[str, Any]) -> Any:
         row = collections.namedtuple("Record", annotations, defaults=cls._field_defaults.values())  # type: ignore[misc]
         row.__annotations__ = annotations
         return row
+    if isinstance(kind, ModelType):
+        entries = annotations | {UNSET_KEY: list[str]}
+        return struct_like(kind, entries, optional=entries)
     fields = [(name, annotation, msgspec.UNSET) for name, annotation in annotations.items()]
     if isinstance(kind, seen.DataclassType):
         return dataclasses.make_dataclass("Record", fields, eq=False)
     rename = {one.name: one.encode_name for one in kind.fields}
     return msgspec.defstruct(
         "Record", fields, rename=rename, tag=kind.tag, tag_field=kind.tag_field, array_like=kind.array_like, eq=False
+    )
+
+
+def struct_like(kind: Any, entries: dict[str, Any], optional: Container[str]) -> Any:
+    """Returns a Struct with the encoding of a record, and the types of `entries` by their encoded names. An absent entry
+    becomes `UNSET`.
+    """
+    fields = []
+    for number, (name, annotation) in enumerate(entries.items()):
+        default = msgspec.UNSET if name in optional else msgspec.NODEFAULT
+        fields.append((f"field{number}", annotation, msgspec.field(name=name, default=default)))
+
+    is_tuple = isinstance(kind, seen.NamedTupleType)
+    return msgspec.defstruct(
+        "Record",
+        fields,
+        kw_only=True,
+        eq=False,
+        tag=getattr(kind, "tag", None),
+        tag_field=getattr(kind, "tag_field", None),
+        array_like=getattr(kind, "array_like", is_tuple),
+        forbid_unknown_fields=getattr(kind, "forbid_unknown_fields", is_tuple),
     )
 
 
@@ -123,7 +156,9 @@ def takes_ints(kind: seen.Type) -> bool:
 
 
 def construct(cls: type[Any], fields: dict[str, Any]) -> Any:
-    """Creates a dataclass or a Struct as msgspec does: without `__init__`, but with `__post_init__`."""
+    """Creates a record as decoding does: without `__init__`, but with `__post_init__`. The fields of a model may
+    include `UNSET_KEY`.
+    """
     return constructor(cls)(fields)
 
 
@@ -131,6 +166,8 @@ def constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
     """Like `construct`, for many records of one class."""
     if issubclass(cls, msgspec.Struct):
         return lambda fields: cls(**fields)
+    if is_model_class(cls):
+        return _model_constructor(cls)
 
     declared = dataclasses.fields(cls)
     # Where the two do the same, `setattr` is several times faster.
@@ -147,5 +184,23 @@ def constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
         if hasattr(built, "__post_init__"):
             built.__post_init__()
         return built
+
+    return create
+
+
+@functools.lru_cache(maxsize=1024)
+def _model_constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
+    declared = model_fields(cls)
+
+    def create(given: dict[str, Any]) -> Any:
+        unset = list(given.get(UNSET_KEY) or ())
+        fields = {}
+        for field in declared:
+            value = given.get(field.name, msgspec.UNSET)
+            if value is msgspec.UNSET:  # it was not stored
+                value = field.factory() if callable(field.factory) else copy.deepcopy(field.default)
+                unset.append(field.name)
+            fields[field.name] = value
+        return new_model(cls, fields, fields.keys() - unset)
 
     return create

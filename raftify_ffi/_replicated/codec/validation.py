@@ -19,15 +19,15 @@ from msgspec import inspect as seen
 from msgspec import msgpack
 
 from .added_values import types_within
-from .annotations import bare
-from .compare import field_names
-from .records import class_of, is_plain_record
+from .compare import field_names, is_model_class
+from .records import class_of, is_plain_record, slot_fields
+from .type_info import bare
 
 #: The containers whose contents Python can list without running their code.
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 
 
-def contents(value: Any) -> Iterator[tuple[type, list[Any]]]:
+def contents(value: Any, enters_models: bool = True) -> Iterator[tuple[type, list[Any]]]:
     """Yields the value and everything in it, breadth first, grouped by type."""
     level = [value]
     while level:
@@ -39,10 +39,17 @@ def contents(value: Any) -> Iterator[tuple[type, list[Any]]]:
             if issubclass(kind, _CONTAINERS):
                 # For a dict these are its values, and its keys unless it has only ever had str keys.
                 below += gc.get_referents(*ones)
+            elif is_model_class(kind):
+                below += [item for one in ones if enters_models for item in _values_of_model(one)]
             elif names := field_names(kind):
                 values = map(attrgetter(*names), ones)
                 below += values if len(names) == 1 else chain.from_iterable(values)
         level = below
+
+
+def _values_of_model(model: Any) -> list[Any]:
+    """A model from `model_construct` may lack fields."""
+    return list(map(model.__dict__.get, field_names(type(model)) or ()))
 
 
 def _by_type(values: list[Any]) -> dict[type, list[Any]]:
@@ -56,11 +63,13 @@ def _by_type(values: list[Any]) -> dict[type, list[Any]]:
     return groups
 
 
-def _check_defaults(read: Any) -> None:
+def _check_defaults(read: Any, accepts_slots: bool) -> None:
     """Raises `ValueError` if a dataclass field was not sent, in which case the instance lacks that attribute."""
     for kind, ones in contents(read):
         if dataclasses.is_dataclass(kind) and hasattr(ones[0], "__dict__"):
             names = {field.name for field in dataclasses.fields(kind)}
+            if accepts_slots:
+                names -= slot_fields(kind)  # decoding fills these in, so `compare_shapes` notices their absence
             for one in ones:
                 if not names <= one.__dict__.keys():
                     raise ValueError(f"unknown or missing: {', '.join(sorted(names - one.__dict__.keys()))}")
@@ -102,11 +111,11 @@ def _keeps_shape(info: seen.Type) -> bool:
     return True
 
 
-def check_shape(sent: bytes | memoryview | msgspec.Raw, read: Any, again: bytes) -> None:
+def check_shape(sent: bytes | memoryview | msgspec.Raw, read: Any, again: bytes, accepts_slots: bool = False) -> None:
     """Raises `ValueError` if the arguments that were sent have unknown or missing fields. `again` is the decoded value,
-    re-encoded.
+    re-encoded. Without `accepts_slots`, the slots of a dataclass that also has a `__dict__` count as missing.
     """
-    _check_defaults(read)
+    _check_defaults(read, accepts_slots)
     compare_shapes(sent, again)
 
 

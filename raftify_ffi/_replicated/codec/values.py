@@ -10,10 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import msgspec
-from msgspec import msgpack
 
 from ..._util.canonical import encode, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
@@ -21,20 +20,19 @@ from ..formats import EXACT_VALUE_FORMAT
 from .added_values import find_value
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
+from .coders import Encode, decoder, encoder
 from .complete import CompletenessCheck
 from .lossless import LosslessEncoder
 from .stored import StoredDecoder
+from .type_info import type_info
 from .validation import contents
 from .zones import decode_with_zones, has_zones, with_zone
-
-_Encoder = Callable[[Any], bytes]
-_encode: Final[_Encoder] = msgpack.Encoder().encode
 
 
 class Codec:
     """Encodes and decodes the values of one type."""
 
-    __slots__ = ("_kind", "_lenient", "_stored", "_strict", "is_complete", "lossless", "read", "read_result")
+    __slots__ = ("_encode", "_kind", "_lenient", "_stored", "_strict", "is_complete", "lossless", "read", "read_result")
 
     #: Decodes input: values are converted to their declared types, and `__post_init__` may change them.
     read: Callable[[Any], Any]
@@ -46,8 +44,9 @@ class Codec:
 
     def __init__(self, kind: Kind) -> None:
         self._kind = kind
-        self._strict = msgpack.Decoder(kind.annotation).decode
-        self._lenient = msgpack.Decoder(kind.annotation, strict=False).decode
+        self._strict = decoder(kind.annotation, kind.info)
+        self._lenient = decoder(kind.annotation, kind.info, strict=False)
+        self._encode = encoder(models=kind.models)
         self._stored: dict[bool, StoredDecoder] = {}
         self.lossless = LosslessEncoder(kind.annotation, kind.info, [kind])
         self.is_complete = CompletenessCheck(kind.info).is_complete
@@ -62,7 +61,7 @@ class Codec:
         try:
             return read(data)
         except msgspec.ValidationError:
-            return read(strip(data, unknown_items_in(msgspec.inspect.type_info(self._kind.annotation))))
+            return read(strip(data, unknown_items_in(type_info(self._kind.annotation))))
 
     def _read_ints(self, data: Any) -> Any:
         try:
@@ -99,7 +98,7 @@ class Codec:
     def _has_kept_ints(self, data: Any, decoded: Any) -> bool:
         """Whether decoding has certainly converted no int to a `float` or `Decimal`."""
         with suppress(OverflowError):
-            if not self._kind.unassigned and _encode(decoded) == bytes(data):
+            if not self._kind.unassigned and self._encode(decoded) == bytes(data):
                 return True
         # Sets, UTC offsets and large ints also change that encoding.
         if self.is_complete(data) and not self._needs_lenient_decoder(data):
@@ -119,12 +118,13 @@ class Codec:
             self._stored[keep_ints] = StoredDecoder(self._kind.annotation, self.encode, keep_ints)
         return self._stored[keep_ints]
 
-    def encode(self, value: Any, encoder: _Encoder = _encode) -> bytes:
+    def encode(self, value: Any, encoder: Encode | None = None) -> bytes:
         """Encodes a value without validating it. Large ints, UTC offsets and defaults are preserved."""
+        encoder = encoder or self._encode
         if not (self._kind.unassigned or self._has_offsets(value)):
             with suppress(OverflowError):
                 return encoder(value)
-        return encoder(ordered(value, digits=True, offsets=True))
+        return encoder(ordered(value, digits=True, offsets=True, models=self._kind.models))
 
     def _has_offsets(self, value: Any) -> bool:
         return self._kind.dates and not self.lossless.accepts(value) and has_offsets(value)
@@ -150,9 +150,10 @@ class Codec:
         """Like `encode`, but also preserves time zones, which only `restore` can decode. None if there are none."""
         if not self._kind.times or self.lossless.accepts(value) or not has_zones(value):
             return None
-        return strip(encode(ordered(value, digits=True, offsets=True, times=with_zone)), self._kind.hidden)
+        zoned = ordered(value, digits=True, offsets=True, times=with_zone, models=self._kind.models)
+        return strip(encode(zoned), self._kind.hidden)
 
-    def round_trip(self, value: Any, keep_ints: bool, encoder: _Encoder = _encode) -> tuple[bytes, Any]:
+    def round_trip(self, value: Any, keep_ints: bool, encoder: Encode | None = None) -> tuple[bytes, Any]:
         """Returns the encoded value, and what `restore` (with `keep_ints`) or `read_result` makes of it.
         Raises if the value is not of this type."""
         data = self.encode(value, encoder)
@@ -167,9 +168,9 @@ class Codec:
     def round_trip_in_format_1(self, value: Any) -> tuple[bytes, Any]:
         """Like `round_trip`, for results in library format 1. That format loses UTC offsets and reapplies `__post_init__`."""
         try:
-            data = _encode(value)
+            data = self._encode(value)
         except OverflowError:
-            data = _encode(ordered(value, digits=True))
+            data = self._encode(ordered(value, digits=True, models=self._kind.models))
             back = self.read(data)
             if back != value or types_in(back) != types_in(value):
                 raise
@@ -195,17 +196,17 @@ class _OlderCodec(Codec):
     def restore(self, data: Any) -> Any:
         return self._newest.restore(fill(data, self._defaults))
 
-    def encode(self, value: Any, encoder: _Encoder = _encode) -> bytes:
+    def encode(self, value: Any, encoder: Encode | None = None) -> bytes:
         return strip(self._newest.encode(value, encoder), self._kind.hidden)
 
-    def round_trip(self, value: Any, keep_ints: bool, encoder: _Encoder = _encode) -> tuple[bytes, Any]:
+    def round_trip(self, value: Any, keep_ints: bool, encoder: Encode | None = None) -> tuple[bytes, Any]:
         data, decoded = self._newest.round_trip(value, keep_ints, encoder)
         return strip(data, self._kind.hidden), decoded
 
 
-def types_in(value: Any) -> set[type]:
+def types_in(value: Any, enters_models: bool = True) -> set[type]:
     """Returns the types of the value and of everything in it."""
-    return {kind for kind, _ in contents(value)}
+    return {kind for kind, _ in contents(value, enters_models)}
 
 
 def has_offsets(value: Any) -> bool:

@@ -10,11 +10,12 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as seen
 
+from ..._util.models import UNSET_KEY, is_model, unset_names
 from .additions import marked_fields
-from .annotations import bare, constraints, rebuilt
 from .defaults import is_constant_factory
 from .stepwise import Convert, Steps, Stepwise, convert_entries, converted, converted_items
 from .stored import constructor
+from .type_info import ModelType, bare, constraints, rebuilt, type_info
 
 #: For each kind of limit: whether the new one allows at least as much as the old one. All others must be equal.
 _IS_LOOSER: Final = {
@@ -33,7 +34,7 @@ def widening(old: Any, new: Any) -> Convert | None:
 
     A record may lose fields, or gain fields with defaults. Both together look like a renamed field, so they are rejected.
     """
-    return unchanged if old == new else _widening(seen.type_info(old), seen.type_info(new))
+    return unchanged if old == new else _widening(type_info(old), type_info(new))
 
 
 def members_of(kind: seen.Type) -> list[Any]:
@@ -216,6 +217,7 @@ def _record_conversion(old: Any, cls: Any, kept: dict[str, tuple[str, Convert]])
     is_from_dict = isinstance(old, seen.TypedDictType)
     sources = [(name, source) for name, (source, _) in kept.items()]
     changes = [(name, convert) for name, (_, convert) in kept.items() if convert is not unchanged]
+    keeps_unset = isinstance(old, ModelType) and is_model(cls)
     # `upgrade` may have converted a record already.
     finished_class = None if cls is typing.get_origin(old.cls) else cls
 
@@ -225,6 +227,8 @@ def _record_conversion(old: Any, cls: Any, kept: dict[str, tuple[str, Convert]])
         fields = {}
         for name, source in sources:  # before Python 3.12, a comprehension costs a call
             fields[name] = getattr(record, source)
+        if keeps_unset:
+            fields[UNSET_KEY] = unset_names(record)
         return fields
 
     def at_once(record: Any) -> Any:

@@ -12,20 +12,21 @@ from msgspec import inspect as seen
 from msgspec import msgpack
 
 from ..._util.canonical import ordered
-from ..._util.numpy_numbers import encode_numpy
 from ..codec.annotations import Kind, analyze_type
+from ..codec.coders import decoder, encoder
 from ..codec.compare import identical, loss
 from ..codec.complete import CompletenessCheck
 from ..codec.json_type import check_argument_depth
 from ..codec.lossless import LosslessEncoder
 from ..codec.validation import check_shape, compare_shapes, keeps_shape
 from ..codec.values import has_offsets, is_exact
+from ..context import RESERVED_ATTRIBUTE, RUNNING
+from ..formats import MIXED_SLOTS_FORMAT
 
 #: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
 #: take long enough for the leader to count as hung.
 MAX_COMMAND_ITEMS: Final = 250_000
 
-_encode: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
 _values_of: Final = msgspec.structs.astuple
 _Parameter: Final = inspect.Parameter
 _HOOK_ADVICE: Final = "; __post_init__ runs again on each node and must leave the fields unchanged"
@@ -42,18 +43,20 @@ class ArgumentCodec:
 
         self._all_scalars = all(kind.scalar for kind in kinds.values())
         self._has_dates = any(kind.dates for kind in kinds.values())
+        self._has_models = any(kind.models for kind in kinds.values())
+        self._encode = encoder(models=self._has_models, numpy=True)
         self._has_unassigned = any(kind.unassigned for kind in kinds.values())
         #: Whether the codec may accept arguments that Python would encode differently.
         self.is_ambiguous = self._has_dates or any(kind.records for kind in kinds.values())
         #: Whether arguments are known to be valid if they encode to the bytes that were sent. A
-        #: dataclass that lacks a field does that too.
-        self._equal_bytes_suffice = not any(kind.dataclasses or kind.dates for kind in kinds.values())
+        #: dataclass that lacks a field does that too. For models, the other checks are cheaper.
+        self._equal_bytes_suffice = not any(kind.dataclasses or kind.dates or kind.models for kind in kinds.values())
 
         declared = [(name, kind.annotation) for name, kind in kinds.items()]
         received = msgspec.defstruct("Arguments", declared, forbid_unknown_fields=True)
-        self._decode: Callable[[Any], Any] = msgpack.Decoder(received).decode
-        if any(kind.json for kind in kinds.values()):
-            self._decode = partial(_decode_with_json, self._decode)
+        self._decode = _decoder_of(received, kinds, is_call=True)
+        #: A caller may pass a dict, or another version's class, for a model.
+        self._decode_own = _decoder_of(received, kinds, is_call=False) if self._has_models else self._decode
 
         #: Whether msgspec's constructor would accept arguments that Python rejects.
         self._needs_binding = any(one.kind is not _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
@@ -64,8 +67,7 @@ class ArgumentCodec:
             fields = [_with_default(one, sent[one.name].annotation) for one in parameters]
         self._call = msgspec.defstruct("Call", fields)
 
-        field_infos = tuple(seen.Field(name, name, kind.info) for name, kind in sent.items())
-        self._info = seen.StructType(self._call, field_infos)
+        self._info = _info_of(self._call, sent)
         self._lossless = LosslessEncoder(self._call, self._info, sent.values())
         self._is_complete = CompletenessCheck(self._info).is_complete
 
@@ -82,15 +84,19 @@ class ArgumentCodec:
 
         if not self._all_scalars:
             return self._lossless.encode(call) or self._convert(call)
-        data = _encode(call)
+        data = self._encode(call)
         self._decode(data)
         return data
 
     def _convert(self, call: Any) -> bytes:
         """Converts the arguments to their declared types. Raises if one of them would lose data."""
         # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require them.
-        data = _encode(ordered(call, offsets=True)) if self._has_unassigned else self._encode(call)
-        read = self._decode(data)
+        data = (
+            self._encode(ordered(call, offsets=True, models=self._has_models))
+            if self._has_unassigned
+            else self._encode_with_offsets(call)
+        )
+        read = self._decode_own(data)
 
         compared = list(zip(self._kinds.values(), _values_of(call), _values_of(read)))
         if all(kind.scalar or identical(value, decoded) for kind, value, decoded in compared):
@@ -99,10 +105,12 @@ class ArgumentCodec:
         for name, (kind, value, decoded) in zip(self._kinds, compared):
             if lost := loss(value, decoded):
                 raise TypeError(f"{name} contains {lost}{_HOOK_ADVICE if kind.hooks else ''}")
-        return _encode(ordered(read, offsets=True)) if self.is_ambiguous else data
+        return self._encode(ordered(read, offsets=True, models=self._has_models)) if self.is_ambiguous else data
 
-    def _encode(self, call: Any) -> bytes:
-        return _encode(ordered(call, offsets=True) if self._has_dates and has_offsets(call) else call)
+    def _encode_with_offsets(self, call: Any) -> bytes:
+        return self._encode(
+            ordered(call, offsets=True, models=self._has_models) if self._has_dates and has_offsets(call) else call
+        )
 
     # ---- on the nodes ------------------------------------------------------------------------------------------------
 
@@ -113,7 +121,7 @@ class ArgumentCodec:
     def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
         """Decodes the arguments for a method of `state`, and checks them, because the caller is not trusted."""
         read = self._decode(data)
-        if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == _encode(read)):
+        if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == self._encode(read)):
             return _values_of(read)
         if not is_exact(state):
             return _values_of(self._checked_in_format_1(data, read))
@@ -122,9 +130,9 @@ class ArgumentCodec:
         if self._keeps_shape and self._is_complete(data):
             return values
         if self._lossless.accepts(self._call(*values)):
-            compare_shapes(data, _encode(read))
+            compare_shapes(data, self._encode(read))
         else:
-            check_shape(data, read, self._encode(read))
+            check_shape(data, read, self._encode_with_offsets(read), _accepts_slots(state))
         return values
 
     @cached_property
@@ -132,9 +140,24 @@ class ArgumentCodec:
         return keeps_shape(self._info)
 
     def _checked_in_format_1(self, data: bytes | memoryview | msgspec.Raw, read: Any) -> Any:
-        again = _encode(read)
+        again = self._encode(read)
         check_shape(data, read, again)
         return self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
+
+
+def _accepts_slots(state: Any) -> bool:
+    """Whether a dataclass may mix slots and a `__dict__`. Older entries must replay as refused."""
+    return bool(state.__dict__[RESERVED_ATTRIBUTE]._format >= MIXED_SLOTS_FORMAT or RUNNING.asks)
+
+
+def _info_of(cls: type[Any], kinds: Mapping[str, Kind]) -> seen.StructType:
+    fields = tuple(seen.Field(name, name, kind.info) for name, kind in kinds.items())
+    return seen.StructType(cls, fields, forbid_unknown_fields=cls.__struct_config__.forbid_unknown_fields)
+
+
+def _decoder_of(cls: type[Any], kinds: Mapping[str, Kind], is_call: bool) -> Callable[[Any], Any]:
+    decode = decoder(cls, _info_of(cls, kinds), is_call=is_call)
+    return partial(_decode_with_json, decode) if any(kind.json for kind in kinds.values()) else decode
 
 
 @cache

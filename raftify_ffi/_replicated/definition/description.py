@@ -7,10 +7,10 @@ import inspect
 from typing import Any, Literal
 
 import msgspec
-from msgspec import msgpack
 
 from ..codec.additions import Default, strip
 from ..codec.annotations import Kind, kind_at
+from ..codec.coders import encoder
 from ..formats import NEWEST_FORMAT
 from .interface import Interface
 from .layout import Layout, Part
@@ -139,11 +139,12 @@ def describe_method(name: str, kind: Literal["command", "query"], signature: Sig
 
 def _describe_parameter(parameter: inspect.Parameter, kind: Kind) -> ParameterDescription:
     has_default = parameter.default is not parameter.empty
+    encode = encoder(models=kind.models)
     added = [one.default for one in kind.additions if one not in kind.hidden]
     return ParameterDescription(
         parameter.name,
         kind.text,
-        msgspec.Raw(strip(msgpack.encode(parameter.default), kind.hidden)) if has_default else msgspec.UNSET,
+        msgspec.Raw(strip(encode(parameter.default), kind.hidden)) if has_default else msgspec.UNSET,
         parameter.kind is inspect.Parameter.KEYWORD_ONLY,
         [kind_at(kind, version - 1).text for version in sorted({one.version for one in added}, reverse=True)],
         added,

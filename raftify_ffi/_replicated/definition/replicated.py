@@ -14,12 +14,11 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 
-from msgspec import msgpack
-
 from ..._legacy.format_1_messages import message_in
 from ..._util.imported_files import record_imported_files
 from ..codec import additions
 from ..codec.annotations import NOT_STATE_ADVICE, Kind
+from ..codec.coders import decoder
 from ..codec.compare import is_immutable
 from ..codec.generics import filled, home_of, open_parameters, types_given
 from ..codec.hints import enclosing_names, field_hints, method_hints
@@ -229,7 +228,7 @@ def _default_of(cls: type[Any], name: str, version: int, kind: Kind) -> Callable
     else:
         factory = None if value is dataclasses.MISSING else lambda: value
     (addition,) = additions.added(f"{cls.__name__}.{name}", name, version, kind.annotation, factory, ())
-    return functools.partial(msgpack.Decoder(kind.annotation).decode, addition.default.data)
+    return functools.partial(decoder(kind.annotation, kind.info), addition.default.data)
 
 
 def _new_part(part: Part) -> Callable[[], Any]:

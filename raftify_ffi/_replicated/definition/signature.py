@@ -19,6 +19,7 @@ from ..._util.blame import blame
 from ..codec.added_values import AddedValue, find_value
 from ..codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
 from ..codec.annotations import Kind, OlderKinds, analyze_type
+from ..codec.coders import decoder, encoder
 from ..codec.result_encoder import ResultEncoder
 from ..codec.values import Codec
 from ..context import RUNNING
@@ -82,10 +83,13 @@ class Signature:
         _, *parameters = signature.parameters.values()
         _check_method(where, function, parameters, hints)
         markers = {one.name: split_marker(hints[one.name]) for one in parameters}
-        kinds = {name: analyze_type_of(f"{where}: {name}", annotation) for name, (annotation, _) in markers.items()}
+        kinds = {
+            name: analyze_type_of(f"{where}: {name}", annotation, is_argument=True)
+            for name, (annotation, _) in markers.items()
+        }
         for one in parameters:
             if one.default is not _Parameter.empty:
-                _check_default(f"{where}: {one}", one.default, kinds[one.name].annotation)
+                _check_default(f"{where}: {one}", one.default, kinds[one.name])
         result = analyze_type_of(f"{where}: return type", hints["return"])
         additions: list[Addition] = []
         for one in parameters:
@@ -171,17 +175,19 @@ class Signature:
         """Encodes a call in the oldest version, from `version` on, that can express it. Returns that version too."""
         data = self.declared.write(arguments, named)
         while True:
-            older = self._in_version(data, version)
+            # A later version may be active, in which a model's field that is set to its default must arrive as set.
+            older = self._in_version(data, version, only_unset=True)
             if isinstance(older, bytes):
                 return version, older
             version = older.version
 
-    def _in_version(self, data: bytes, version: int) -> bytes | Addition | AddedValue:
+    def _in_version(self, data: bytes, version: int, only_unset: bool = False) -> bytes | Addition | AddedValue:
         """Returns the arguments as a version encodes them, or else a later addition that they use."""
         if version >= max(self.marks, default=0):
             return data
+        later = [one for one in self.additions if one.version > version]
         try:
-            data = strip(data, [one for one in self.additions if one.version > version], only_defaults=True)
+            data = strip(data, later, only_defaults=True, only_unset=only_unset)
         except NotDefault as error:
             return error.addition
         found = self._later_value(data, version)
@@ -312,19 +318,19 @@ def _check_method(
         raise TypeError(f"{where}: a return annotation is required; write `-> None` if the method returns nothing")
 
 
-def _check_default(where: str, default: object, annotation: Any) -> None:
+def _check_default(where: str, default: object, kind: Kind) -> None:
     """Raises `TypeError` if a default does not match its parameter's type, because the first call that omits the
     argument would fail.
     """
     try:
-        msgpack.decode(_encode(default), type=annotation)
+        decoder(kind.annotation, kind.info, is_call=True)(encoder(models=kind.models)(default))
     except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
         raise TypeError(f"{where}: the default value does not match the annotation: {error}") from None
 
 
-def analyze_type_of(where: str, annotation: Any) -> Kind:
+def analyze_type_of(where: str, annotation: Any, *, is_argument: bool = False) -> Kind:
     try:
-        return analyze_type(annotation)
+        return analyze_type(annotation, is_argument=is_argument)
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
 

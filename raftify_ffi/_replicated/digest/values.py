@@ -22,8 +22,9 @@ from uuid import UUID
 import msgspec
 
 from ..._util.canonical import SETS
+from ..._util.models import unset_names
 from ..codec.additions import Addition
-from ..codec.compare import field_names
+from ..codec.compare import field_names, is_model_class
 from ..codec.table_types import TableBacked
 from ..table.table_dict import stored_attribute
 
@@ -157,6 +158,14 @@ class Canonicalizer:
     def hidden_fields(self, kind: type) -> set[str]:
         return {name for cls, name in self._hidden if issubclass(kind, cls)}
 
+    def tag_of(self, record: Any) -> str:
+        """Returns what counts in a record besides its fields."""
+        kind = type(record)
+        if not is_model_class(kind):
+            return _tag_of_class(kind)
+        hidden = self.hidden_fields(kind)
+        return " ".join(["model", *(name for name in unset_names(record) if name not in hidden)])
+
     def check_keys(self, value: dict[Any, Any]) -> None:
         """Raises if the dict may be a TypedDict with a key that only the nodes with newer code have."""
         for key, version in self._hidden_keys.items():
@@ -191,7 +200,9 @@ class Canonicalizer:
         if issubclass(kind, SETS):
             return lambda value: {"set": sorted(self.convert(value), key=encoded)}
         if (names := self.fields_of(kind)) is not None:
-            tag = tag_of(kind)
+            if is_model_class(kind):
+                return lambda model: {self.tag_of(model): self.convert([getattr(model, one, MISSING) for one in names])}
+            tag = _tag_of_class(kind)
             read: Callable[[Any, str, Any], Any] = stored_attribute if hasattr(kind, "__raftify__") else getattr
             return lambda value: {tag: self.convert([read(value, name, MISSING) for name in names])}
         if issubclass(kind, str):
@@ -209,6 +220,6 @@ class Canonicalizer:
         return self.convert((value,))[0]
 
 
-def tag_of(kind: type) -> str:
+def _tag_of_class(kind: type) -> str:
     """Distinguishes the records of a tagged union. Class names are private to the application, and do not count."""
     return f"record {kind.__struct_config__.tag if issubclass(kind, msgspec.Struct) else None}"

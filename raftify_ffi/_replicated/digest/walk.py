@@ -27,7 +27,7 @@ from ..._util.collector import untracked_chunks
 from ..codec.table_types import TableBacked
 from ..definition.interface import Interface
 from ..table.table_dict import stored_attribute
-from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
+from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown
 
 #: The weight of a slice (`values.py`), which takes about 5 ms.
 _SLICE_WEIGHT: Final = 24_000
@@ -182,7 +182,7 @@ class StateWalk:
         elif isinstance(value, (str, bytes, bytearray)):
             header, contents = "string", self._pieces(path, bytes(value) if isinstance(value, bytearray) else value)
         elif (names := self._values.fields_of(type(value))) is not None:
-            header = tag_of(type(value))
+            header = self._values.tag_of(value)
             contents = self._children(lambda at: f"{path}.{at}", fetch, names, _attribute_at, depth)
         else:
             header, contents = self._whole(value)[0], None

@@ -5,8 +5,8 @@ one would exist only on the nodes that have been upgraded and have not restarted
 nodes differ from the others too. So a command reads and writes a draft, which starts as the default and is dropped when
 the command ends. The object itself always holds the default.
 
-That cannot be enforced for the items of a NamedTuple or TypedDict, nor for the constructor of a Struct. These fields are
-reset when their version is activated.
+That cannot be enforced for the items of a NamedTuple or TypedDict, for the constructor of a Struct, nor for a pydantic
+model, which uses its `__dict__` directly. These fields are reset when their version is activated.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ import operator
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any, Final, cast
 
-from msgspec import Struct, msgpack, structs
+from msgspec import Struct, structs
 
-from ..codec.additions import Addition, Path
-from ..codec.compare import field_names, identical
+from ..codec.additions import IN_MODEL, Addition, Path
+from ..codec.coders import decoder
+from ..codec.compare import field_names, identical, is_frozen, is_model_class
 from ..codec.records import FieldWrapper
 from ..context import RUNNING, attributes_of
 from ..definition.interface import Interface
-from ..snapshot.columns import is_frozen
 from ..snapshot.parts import owners
 
 _MISSING: Final[Any] = object()
@@ -60,7 +60,7 @@ def inactive_fields(interface: Interface) -> list[tuple[type[Any], str, int, Cal
 
 
 def _default_of(addition: Addition) -> Callable[[], Any]:
-    return functools.partial(msgpack.Decoder(addition.annotation).decode, addition.complete)
+    return functools.partial(decoder(addition.annotation), addition.complete)
 
 
 def guard_fields(interface: Interface) -> bool:
@@ -154,12 +154,19 @@ def _reset_of(addition: Addition) -> Callable[[Any], Any]:
             return record
         return _replaced(record, {slot: new_default()})
 
-    return with_default
+    def with_unset_default(model: Any) -> Any:
+        model = with_default(model)
+        if isinstance(model, cls) and name in model.model_fields_set:
+            model = _replaced(model, {})
+            model.model_fields_set.remove(name)
+        return model
+
+    return with_unset_default if is_model_class(cls) else with_default
 
 
 def _mapped(value: Any, path: Path, function: Callable[[Any], Any]) -> Generator[None, None, Any]:
     """Replaces each value at `path` by the function's result."""
-    if not path:
+    if not path or path[0] == IN_MODEL:
         return function(value)
     (step, at), changes = path[0], {}
     if step == "tag":

@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from ..._capacity.ledger import Measured
 from ..._util.collector import untracked
-from ..codec.compare import extra_slots, field_names
+from ..._util.models import FIELDS_SET_SLOT
+from ..codec.compare import extra_slots, field_names, is_model_class
 from ..codec.records import FieldWrapper, is_plain_record
 from ..codec.stepwise import Steps
 from ..codec.table_types import TableBacked
@@ -184,6 +185,8 @@ class UndoLog:
                 yield ()
             return
 
+        if is_model_class(kind):
+            yield from self._save_containers(set, list(map(attrgetter(FIELDS_SET_SLOT), objects)))
         if container is not None:
             yield from self._save_containers(container, objects)
         elif is_record and kind.__dictoffset__ and is_plain_record(kind):

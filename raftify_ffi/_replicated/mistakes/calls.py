@@ -17,7 +17,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from ..._util.models import is_model
 from ..._util.module_origins import is_application
+from ..codec.model_fields import model_fields
 from ..context import RESERVED_ATTRIBUTE
 from ..definition.interface import ALARM_HANDLER, Interface
 from ..definition.replicated import Replicated
@@ -465,6 +467,11 @@ def _has_stars(args: list[ast.expr], keywords: list[ast.keyword]) -> bool:
 
 def _omitted_factories(cls: type[Any], call: ast.Call) -> list[tuple[str, Any]]:
     """Returns the name and the default factory of each field of a record that the call certainly omits."""
+    if is_model(cls):
+        passed = {one.arg for one in call.keywords}
+        omitted = [one for one in model_fields(cls) if passed.isdisjoint([None, *one.keywords])]
+        return [(one.name, one.factory) for one in omitted if callable(one.factory)]
+
     fields: Any
     if dataclasses.is_dataclass(cls):
         fields = dataclasses.fields(cls)

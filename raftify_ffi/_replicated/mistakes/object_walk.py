@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from ..codec.compare import field_names
+from ..codec.compare import field_names, is_frozen
 from ..context import attributes_of
 from ..definition.replicated import Replicated, layout_of
 
@@ -52,8 +52,7 @@ def is_mutable(value: Any) -> bool:
 def _is_mutable_class(cls: Any) -> bool:
     if issubclass(cls, (*_MUTABLE_CONTAINERS, Replicated)):
         return True
-    options = getattr(cls, "__struct_config__", None) or getattr(cls, "__dataclass_params__", None)
-    return options is not None and not options.frozen and not issubclass(cls, enum.Enum)
+    return field_names(cls) is not None and not issubclass(cls, enum.Enum) and not is_frozen(cls)
 
 
 def _walk(place: Place, value: Any) -> Iterator[tuple[Place, Any]]:

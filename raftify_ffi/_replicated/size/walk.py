@@ -20,7 +20,7 @@ from ..._capacity.ledger import Measured
 from ..._capacity.object_sizes import CONTAINER_BYTES, NUMBER_BYTES, PADDING_BYTES
 from ..._util.collector import untracked
 from ..codec import json_type
-from ..codec.compare import field_names
+from ..codec.compare import field_names, is_model_class
 from ..context import RESERVED_ATTRIBUTE
 from ..definition.accounts import unmeasured
 from ..definition.replicated import Replicated
@@ -138,6 +138,8 @@ class SizeWalk:
             self.size += sum(map(getsizeof, values)) + PADDING_BYTES * len(values)
         else:
             self.size += (getsizeof(values[0]) + 8 * len(names) + 2 * PADDING_BYTES) * len(values)
+            if is_model_class(kind):  # it always has a `__dict__`, and a set
+                self.size += sum(getsizeof(vars(one)) + getsizeof(one.model_fields_set) for one in values)
             for name in names:  # `vars` would make Python create a dict for each object
                 yield from self._column(list(map(getattr, values, repeat(name), repeat(None))), depth)
 

@@ -10,6 +10,7 @@ import enum
 import gc
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import accumulate, chain, compress, islice, repeat
@@ -20,7 +21,8 @@ from uuid import UUID
 import msgspec
 
 from ..._util.collector import untracked
-from ..codec.compare import field_names, has_extra_attributes
+from ..._util.models import FIELDS_SET_SLOT, new_model
+from ..codec.compare import field_names, has_extra_attributes, is_frozen, is_model_class
 from .parts import PartValues
 
 _SCALARS: Final = frozenset(
@@ -98,7 +100,12 @@ class Columns:
             return self._containers(kind, values, path)
         if kind in (dict, PartValues, list, set, frozenset):
             return self._containers(kind, values, path)
-        if names := field_names(kind):
+        if is_model_class(kind):
+            with suppress(AttributeError):  # the read-back check reports it
+                build = self._models(kind, values, path)
+                if self._can_rebuild(kind, values, 0):
+                    return build
+        elif names := field_names(kind):
             try:
                 build = self._records(kind, values, list(map(attrgetter, names)), path)
                 if self._can_rebuild(kind, values, len(names)):
@@ -145,6 +152,20 @@ class Columns:
             return Unchanged(values)
         return lambda: self._build_records(kind, [build() for build in fields])
 
+    def _models(self, kind: Any, models: Sequence[Any], path: str) -> Build:
+        names = field_names(kind) or ()
+        fields = [self.copy(tuple(map(attrgetter(name), models)), f"{path}.{at}") for at, name in enumerate(names)]
+        # Most models of a column have one of a few sets.
+        distinct: dict[frozenset[str], frozenset[str]] = {}
+        sets: Sequence[Any] = tuple(map(frozenset, map(attrgetter(FIELDS_SET_SLOT), models)))
+        sets = untracked(map(distinct.setdefault, sets, sets))
+
+        def build() -> Sequence[Any]:
+            rows = zip(sets, *(column() for column in fields))
+            return tuple(new_model(kind, dict(zip(names, row)), set(fields_set)) for fields_set, *row in rows)
+
+        return build
+
     def _can_rebuild(self, kind: Any, records: Sequence[Any], fields: int) -> bool:
         """Whether the fields are all there is to these records, and building one runs no code of the application."""
         if issubclass(kind, msgspec.Struct):
@@ -171,16 +192,11 @@ def _flattened(collections: Sequence[Any]) -> Sequence[Any]:
     return tuple(collections[0] if len(collections) == 1 else chain.from_iterable(collections))
 
 
-def is_frozen(kind: Any) -> bool:
-    """Whether the fields of a tuple, Struct or dataclass cannot be assigned."""
-    if issubclass(kind, tuple):
-        return True
-    return bool((kind.__struct_config__ if issubclass(kind, msgspec.Struct) else kind.__dataclass_params__).frozen)
-
-
 def with_dict(kind: Any, records: Sequence[Any], fields: int) -> Iterator[Any]:
     """Leaves out the records that store exactly their fields inline, because `vars` would create their `__dict__`."""
-    if not kind.__dictoffset__ or not all(field.init for field in kind.__dataclass_fields__.values()):
+    if not kind.__dictoffset__ or is_model_class(kind):
+        return iter(records)
+    if not all(field.init for field in kind.__dataclass_fields__.values()):
         return iter(records)
     # Such a record refers to its fields and its class. Any other refers to more, or to its `__dict__` and its class.
     if fields > 1:

@@ -13,7 +13,8 @@ from typing import Any, Final, Protocol, cast
 
 from msgspec import msgpack
 
-from ..codec.compare import field_names
+from ..._util.models import UNSET_KEY, unset_names
+from ..codec.compare import field_names, is_model_class
 from ..codec.shapes import Items, Record, Shape
 from ..definition.layout import Field
 from .read_back import ReadBack
@@ -110,6 +111,8 @@ class _Copy:
                 inner, shape = getattr(value, name), record.attributes.get(name)
                 # A field that the active version lacks has no shape.
                 copies[name] = deepcopy(inner) if shape is None else (yield from self._value(shape, inner))
+            if is_model_class(type(value)):
+                copies[UNSET_KEY] = unset_names(value)
             return self._read_back.construct(self._field, value, copies)
         for key, shape, inner in record.fields:
             copies[msgpack.decode(key) if key else len(copies)] = yield from self._value(shape, inner)

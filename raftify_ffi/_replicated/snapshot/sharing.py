@@ -21,8 +21,8 @@ from uuid import UUID
 from msgspec import Struct, msgpack
 
 from ..._util.collector import untracked
-from ..codec.compare import field_names
-from .columns import Build, Columns, TooLarge, Unchanged, is_frozen
+from ..codec.compare import field_names, is_frozen
+from .columns import Build, Columns, TooLarge, Unchanged
 
 #: Equal values of these types are indistinguishable, apart from the sign of a float zero.
 _SHARED_TYPES: Final = frozenset((str, bytes, int, float, date, timedelta, UUID))

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import inspect as seen
 
-from ..codec.annotations import bare, constraints
+from ..codec.type_info import bare, constraints
 
 _FLOAT: Final = struct.Struct(">d")
 _INVERT: Final = bytes(range(255, -1, -1))

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
+from ..codec.records import mixes_slots_and_dict
 from ..definition.interface import Interface
 from ..definition.layout import Layout
 from ..definition.replicated import layout_of, versions_of
@@ -16,6 +17,7 @@ from ..formats import (
     CLASS_FORMAT,
     EXTRA_TYPES_UPGRADE_FORMAT,
     INACTIVE_ROW_FIELD_FORMAT,
+    MIXED_SLOTS_FORMAT,
     NO_FORMAT,
     TOUCHED_FIELDS_FORMAT,
 )
@@ -73,6 +75,9 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
         yield from (formats.start, formats.stop)
     if any(issubclass(table.cls, Table) and table.has_objects for table in layout.tables.values()):
         yield INACTIVE_ROW_FIELD_FORMAT
+    arguments = [kind for command in layout.commands.values() for kind in command.kinds.values()]
+    if any(mixes_slots_and_dict(record) for kind in arguments for _, record in kind.classes):
+        yield MIXED_SLOTS_FORMAT
     for part in layout.parts.values():
         if part.key is not None and part.layout.class_defaults(part.cls):
             yield CLASS_DEFAULT_FORMAT

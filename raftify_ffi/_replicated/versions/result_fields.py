@@ -9,10 +9,9 @@ import functools
 import typing
 from collections.abc import Iterator
 
-from msgspec import inspect as seen
-
 from ..codec.added_values import types_within
 from ..codec.additions import steps_to_fields
+from ..codec.type_info import type_info
 from ..definition.signature import Signature
 
 
@@ -31,7 +30,7 @@ def unchecked_fields(signature: Signature) -> frozenset[str]:
 def _fields(signature: Signature) -> Iterator[tuple[str, bool]]:
     if not signature.result_kind.classes:
         return
-    for kind, path, _ in types_within(seen.type_info(signature.result_kind.annotation)):
+    for kind, path, _ in types_within(type_info(signature.result_kind.annotation)):
         if not hasattr(kind, "fields") or (typing.get_origin(kind.cls) or kind.cls).__module__.startswith(
             "raftify_ffi."
         ):

@@ -11,8 +11,10 @@ from typing import Any, NamedTuple
 from msgspec import NODEFAULT, UNSET, DecodeError, msgpack
 from msgspec import inspect as seen
 
+from ..._util.models import UNSET_KEY
 from ..codec.added_values import selected, types_within
 from ..codec.additions import Path
+from ..codec.type_info import ModelType, type_info
 from ..codec.widening import widening
 from ..definition.interface import Interface
 from ..definition.methods import Method
@@ -94,7 +96,7 @@ def check_no_defaults(signature: Signature, answer: bytes, *, is_outdated: bool)
 @functools.lru_cache(maxsize=1024)
 def _records_with_defaults(signature: Signature) -> list[_Record]:
     records = []
-    for kind, path, _ in types_within(seen.type_info(signature.result_kind.annotation)):
+    for kind, path, _ in types_within(type_info(signature.result_kind.annotation)):
         if not isinstance(kind, (seen.DataclassType, seen.StructType)):
             continue
         cls = typing.get_origin(kind.cls) or kind.cls
@@ -102,6 +104,8 @@ def _records_with_defaults(signature: Signature) -> list[_Record]:
         if dataclasses.is_dataclass(cls):  # msgspec may omit these
             expected -= {field.name for field in dataclasses.fields(cls) if not field.init}
         keys = {getattr(kind, "tag_field", None) or "", *(field.encode_name for field in kind.fields)}
+        if isinstance(kind, ModelType):
+            keys.add(UNSET_KEY)
         if expected and not cls.__module__.startswith("raftify_ffi."):
             records.append(_Record(path, cls.__name__, frozenset(keys), frozenset(expected)))
     return records

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from ..._util.models import UNSET_KEY
 from ..codec.type_syntax import Member, Named, Record, TypeSyntax, Value, parse_signature, parse_type
 from ..definition.alarm_handlers import marked_later
 from ..definition.interface import ALARM_HANDLER, Interface
@@ -93,6 +94,10 @@ def _category(member: Member) -> Hashable:
     if isinstance(member, Named) and member.items is not None:
         return member.name, len(member.items), json.dumps(member.constraints)
     return member.text
+
+
+def _is_model(record: Record) -> bool:
+    return f"{UNSET_KEY}?" in record.fields
 
 
 class _Comparison:
@@ -210,6 +215,9 @@ class _Comparison:
         """Compares two records or two collections of the same category."""
         if isinstance(old, Record) and isinstance(new, Record):
             name = self._new.names.get(new.text, where)
+            if _is_model(old) != _is_model(new):
+                yield Change(f"`{name}` is {'now' if _is_model(new) else 'no longer'} a pydantic model", self._migrate)
+                return
             yield from self._record(f"{name}.%s", old, new, in_key=in_key, is_ordered=new.is_ordered)
         elif isinstance(old, Named) and isinstance(new, Named):
             for number, (old_item, item) in enumerate(zip(old.items or (), new.items or ())):

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any
 
-import pydantic
 import pytest
 from msgspec import msgpack
 
@@ -119,16 +118,11 @@ async def test_other_values_are_rejected_by_the_caller_the_node_and_snapshots(tm
         await raft.snapshot()
 
 
-class Model(pydantic.BaseModel):
-    extra: Json
-
-
 @pytest.mark.parametrize(
     ("annotation", "advice"),
     [
         (Any, "use raftify_ffi.Json"),
         (dict, "use raftify_ffi.Json"),
-        (Model, "Json.*model_dump"),
         (set[Json], "use str"),
     ],
 )

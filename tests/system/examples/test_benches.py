@@ -112,6 +112,12 @@ def test_the_bridge_alone_is_measured(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
+def test_models_are_compared_with_dataclasses(tmp_path: Path) -> None:
+    done = run(["models.py", "--calls", "100", "--rounds", "1"], tmp_path)
+    assert not done.stderr  # the exit status depends on a timing
+    assert float(done.stdout.splitlines()[-1].split()[-1]) > 0
+
+
 def test_python_calls_are_counted(tmp_path: Path) -> None:
     done = run(["python_calls.py"], tmp_path)
     counts = [int(row.split("|")[2]) for row in done.stdout.splitlines()[2:]]

@@ -36,7 +36,7 @@ NODE_MODULES = {
     "raftify_ffi.compat",
     "raftify_ffi.testing",
 }
-OPTIONAL_MODULES = {"cryptography", "raftify_ffi._sql", "rich", "sqlite3"}
+OPTIONAL_MODULES = {"cryptography", "pydantic", "raftify_ffi._sql", "rich", "sqlite3"}
 
 
 def output_of(program: str, directory: Path) -> str:
@@ -190,3 +190,26 @@ def test_threads_that_inspect_a_class_together_get_one_result():
         first, second = threads.map(interface_of, [Late, Late])
     assert first is second
     assert first.commands["add"] is signature_of(Late.add)
+
+
+def test_a_class_without_models_never_imports_pydantic(tmp_path):
+    program = """
+from dataclasses import dataclass
+from raftify_ffi import Config, Raft, Replicated, command
+
+@dataclass
+class Line:
+    item: str
+
+class Shop(Replicated):
+    last: Line | None = None
+
+    @command
+    def put(self, line: Line) -> None:
+        self.last = line
+
+with Raft.build_blocking(1, "127.0.0.1:0", Shop(), config=Config(log_dir="data", request_timeout=120)) as raft:
+    raft.call(Shop.put, Line("tea"))
+"""
+    modules, _ = loaded_by(program, tmp_path)
+    assert not {name for name in modules if name.startswith("pydantic")}

@@ -8,16 +8,18 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-import msgspec
-
 from ...._util.imported_files import globals_of
+from ...._util.models import is_model
 from ...._util.module_origins import is_application
 from ...codec.added_values import types_within
 from ...codec.annotations import Kind
+from ...codec.model_fields import model_fields
+from ...codec.type_info import type_info
 from ...definition.interface import Interface
 from ...definition.replicated import layout_of
 
 PACKAGE: Final = __name__.partition(".")[0]
+_PYDANTIC_PACKAGES: Final = ("pydantic", "pydantic_core")
 
 _T = typing.TypeVar("_T")
 
@@ -36,6 +38,8 @@ class Application:
         #: The root class and its parts' classes, each with its name in the log.
         self.owners = {interface.cls: interface.name} | {one.cls: one.kind for one in interface.parts.values()}
         self._packages = {base.__module__.partition(".")[0] for cls in self.owners for base in cls.__mro__}
+        #: The oldest version that has each pydantic model in its fields, or in its commands' arguments or results.
+        self.models = {cls: one.version for one in reversed(versions) for cls in self._models_in(one)}
         kinds = [field.own for field in interface.fields.values()]
         for signature in (interface.commands | interface.part_commands).values():
             kinds += signature.kinds.values()
@@ -69,13 +73,25 @@ class Application:
                     if since <= interface.version:
                         yield cls
 
+    def _models_in(self, interface: Interface) -> Iterator[type[Any]]:
+        kinds = [field.own for field in interface.fields.values()]
+        for signature in (interface.commands | interface.part_commands).values():
+            kinds += [*signature.kinds.values(), signature.result_kind]
+        for kind in kinds:
+            for cls, since in self.once(_classes_within, kind) if kind.models else ():
+                if is_model(cls) and since <= interface.version:
+                    yield cls
+
     def _collect(self, annotation: Any) -> None:
         cls = typing.get_origin(annotation) or annotation
         inner = list(typing.get_args(annotation))
         if isinstance(cls, type) and cls not in self.classes and self.owns(cls.__module__):
             self.classes.append(cls)
-            with suppress(Exception):  # the fields of a class that is not serialized need not resolve
-                inner += typing.get_type_hints(cls).values()
+            if is_model(cls):
+                inner += [field.annotation for field in model_fields(cls)]
+            else:
+                with suppress(Exception):  # the fields of a class that is not serialized need not resolve
+                    inner += typing.get_type_hints(cls).values()
         for one in inner:
             self._collect(one)
 
@@ -87,6 +103,8 @@ class Application:
 
     def owns(self, module: str | None) -> bool:
         """Returns whether a module belongs to the application."""
+        if self.models and (module or "").partition(".")[0] in _PYDANTIC_PACKAGES:
+            return False  # even if it is installed beside the application, its version must not count
         if module not in self._owned:
             self.note_globals(globals_of(sys.modules.get(module or "")))
             file = getattr(sys.modules.get(module or ""), "__file__", None)
@@ -104,6 +122,6 @@ def _classes_within(kind: Kind) -> list[tuple[type[Any], int]]:
     """Returns each class with the version that added it there."""
     info = kind.info
     with suppress(Exception):  # the names in string annotations may be gone by now
-        info = msgspec.inspect.type_info(kind.annotation)
+        info = type_info(kind.annotation)
     within = types_within(info)
     return [(typing.get_origin(inner.cls) or inner.cls, since) for inner, _, since in within if hasattr(inner, "cls")]

@@ -14,7 +14,7 @@ import inspect
 import sys
 import types
 import typing
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from datetime import date, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Final
@@ -23,9 +23,12 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from ...codec.additions import ADDED_MEMBERS, marked_fields
+from ...._util.models import is_model
+from ...codec.additions import marked_fields
 from ...codec.compare import field_names, is_immutable
 from ...codec.defaults import equals_default, is_constant_factory
+from ...codec.model_fields import model_fields
+from ...codec.since import ADDED_MEMBERS
 from ...definition.interface import ALARM_HANDLER
 from ...definition.layout import Layout
 from ...definition.methods import Method
@@ -38,6 +41,7 @@ from .code_hashes import (
     if_distinct,
     short_hash,
 )
+from .model_parts import CREATING_METHODS, checks_within, is_generated, options_of, validators_of
 from .python_quirks import ALL_QUIRKS, OWN_QUIRKS, Quirks
 
 _MISSING: Final[Any] = object()
@@ -151,6 +155,10 @@ class Walk:
                 texts.append(f"{name}={number}")
         return texts
 
+    def _is_declared_model(self, cls: Any) -> bool:
+        """Any other model is a helper class, as it was before a state could hold models."""
+        return cls in self._application.models
+
     def _possible_owners(self, name: str) -> list[type[Any]]:
         return self._application.classes
 
@@ -170,6 +178,8 @@ class Walk:
         texts = [name]
         for cls in [owner] if owner else self._possible_owners(name):
             is_field = any(name in vars(base).get("__dataclass_fields__", ()) for base in cls.__mro__)
+            if self._is_declared_model(cls):
+                is_field = is_generated(cls, name)
             if "__raftify__" in vars(cls):
                 is_field = any(name in layout.attributes for layout in cls.__raftify__.layouts)
             for base in () if is_field else cls.__mro__:
@@ -357,9 +367,19 @@ class VersionWalk(Walk):
             self.valid_from = max(self.valid_from, since)
         return since <= self._version
 
+    def _is_declared_model(self, cls: Any) -> bool:
+        return cls in self._application.models and self._has(self._application.models[cls])
+
+    def _declared_models(self) -> list[type[Any]]:
+        return [cls for cls, since in self._application.models.items() if since <= self._version]
+
     def _possible_owners(self, name: str) -> list[type[Any]]:
         if not name.startswith("__"):
             self._used_names.add(name)
+        for model in sorted(self._declared_models(), key=lambda cls: cls.__name__):
+            may_validate = name in model.model_fields and model.model_config.get("validate_assignment")
+            if may_validate and self._is_declared_model(model):
+                self.refer(model, None)  # the code may assign this field
         classes = self._application.classes_by_name(self._version)
         return [cls for cls in classes if self._has_attribute(cls, name) and self._has(self._application.since[cls])]
 
@@ -385,14 +405,19 @@ class VersionWalk(Walk):
 
         self._add_helper(parent)
         text = f"class.{self._attribute(node.attr, parent)}"
+        if node.attr in CREATING_METHODS and self._is_declared_model(parent):
+            return f"{text}={self.refer(parent, None)}"
         if is_of_own_class or issubclass(parent, enum.Enum):
             return text
 
         defaults = {name: default for name, default, _ in _record_fields(parent)}
         value = defaults.get(node.attr, inspect.getattr_static(parent, node.attr, None))
         is_field = any(node.attr in one.marked for one in _layouts(parent))  # a guard may replace it
-        is_data = not is_field and (node.attr.isupper() or is_immutable(value))
-        return f"{text}={any_constant(value)}" if is_data else text
+        is_data = not is_field and (node.attr.isupper() or is_immutable(value, self._declared_models()))
+        return f"{text}={self._constant(value)}" if is_data else text
+
+    def _constant(self, value: Any) -> str | None:
+        return any_constant(value, self._declared_models())
 
     def _global(self, names: dict[str, Any], name: str) -> str:
         text = super()._global(names, name)
@@ -403,6 +428,8 @@ class VersionWalk(Walk):
     def _has_attribute(self, cls: type[Any], name: str) -> bool:
         if issubclass(cls, enum.Enum) and name in cls.__members__:
             return self._has(vars(cls).get(ADDED_MEMBERS, {}).get(cls[name].value, 0))
+        if self._is_declared_model(cls) and is_generated(cls, name):
+            return False
         return any(name in vars(base) and self._application.owns(base.__module__) for base in cls.__mro__)
 
     def _own_attribute(self, cls: type[Any], name: str) -> Any:
@@ -421,8 +448,8 @@ class VersionWalk(Walk):
 
         state = [self._application.root, *self._application.classes_by_name(self._version)]
         is_of_state = any(cls in one.__mro__ and self._has(self._application.since.get(one, 0)) for one in state)
-        is_data = is_of_state and (name.isupper() or is_immutable(value))
-        text = (any_constant(value) if is_data else None) or _UNKNOWN
+        is_data = is_of_state and (name.isupper() or is_immutable(value, self._declared_models()))
+        text = (self._constant(value) if is_data else None) or _UNKNOWN
         if _UNKNOWN in text and (module := sys.modules.get(cls.__module__)):
             full_name = f"{cls.__qualname__}.{name}"
             text += self._definition(vars(module), full_name).removeprefix(full_name)
@@ -455,14 +482,36 @@ class VersionWalk(Walk):
                 texts + [self.refer(inspect.getattr_static(cls, name, None), cls) or "" for name in methods]
             )
 
+        if self._is_declared_model(cls):
+            return self._model(cls)
+
         # Only a new cluster runs `__init__` of the class itself.
         texts = [] if cls is self._application.root else self._special_methods(cls)
         defaults = self._state_defaults(layout_of(cls)) if _layouts(cls) else {}
         marked = self._application.once(marked_fields, cls)
         for name, default, factory in self._application.once(_record_fields, cls):
             if name not in marked or self._has(marked[name][1]):
-                defaults[name] = self._factory(factory) or self._application.once(any_constant, default)
+                defaults[name] = self._factory(factory) or self._default(default)
         return " ".join(texts + [f"{name}={text}" for name, text in defaults.items()])
+
+    def _default(self, value: Any) -> str | None:
+        return self._constant(value) if self._application.models else self._application.once(any_constant, value)
+
+    def _model(self, cls: Any) -> str:
+        """Describes the defaults, constraints and validators with which a command creates a model."""
+        marked = self._application.once(marked_fields, cls)
+        fields = [one for one in model_fields(cls) if one.name not in marked or self._has(marked[one.name][1])]
+
+        texts = self._special_methods(cls)
+        texts += [f"{name}={plain_constant(value)}" for name, value in options_of(cls)]
+        for field in fields:
+            default = self._factory(field.factory) if callable(field.factory) else self._constant(field.default)
+            texts.append(f"{'|'.join(field.keywords)}={default}")
+            for name, check in checks_within(field.annotation):
+                texts.append(f"{name}:{self.refer(check, None) or any_constant(check)}")
+
+        validators = validators_of(cls, {field.name for field in fields})
+        return " ".join(texts + [self.refer(one, cls) or "" for one in validators])
 
     def _factory(self, factory: Any) -> str | None:
         if factory is None or factory is dataclasses.MISSING:
@@ -474,7 +523,7 @@ class VersionWalk(Walk):
 
     def _state_defaults(self, layout: Layout) -> dict[str, str | None]:
         values = layout.initial | {name: one.default() for name, one in layout.marked.items() if self._has(one.version)}
-        return {name: any_constant(values[name]) for name in sorted(values) if name in layout.fields}
+        return {name: self._constant(values[name]) for name in sorted(values) if name in layout.fields}
 
 
 def _source_of_module(names: dict[str, Any]) -> Source | None:
@@ -549,27 +598,34 @@ def plain_constant(value: Any) -> str | None:
     return None
 
 
-def any_constant(value: Any) -> str | None:
-    """Like `plain_constant`, for every type that a state can hold. A record's added fields count only if they are set."""
+def any_constant(value: Any, models: Container[type] = ()) -> str | None:
+    """Like `plain_constant`, for every type that a state can hold, but of pydantic's models only for `models`. A record's
+    added fields count only if they are set.
+    """
     if isinstance(value, enum.Enum):
         return any_constant(value.value)
     if isinstance(value, (date, time)):
         return f"{value.isoformat()} {any_constant(getattr(value, 'tzinfo', None))}"
     if isinstance(value, (timedelta, UUID, ZoneInfo, timezone)):
         return str(value)
-    is_state = isinstance(value, tuple) or (field_names(type(value)) and is_immutable(value))
-    if is_state and (fields := _record_fields(type(value))):
+    is_state = isinstance(value, tuple) or (field_names(type(value)) and is_immutable(value, models))
+    if is_state and (fields := _model_defaults(type(value)) or _record_fields(type(value))):
         marked = marked_fields(type(value))
         texts = []
         for name, default, factory in fields:
             item = getattr(value, name, None)
             if name not in marked or not equals_default(item, factory() if callable(factory) else default):
-                texts.append(f"{name}={any_constant(item)}")
+                texts.append(f"{name}={any_constant(item, models)}")
         return f"({','.join(texts)})"
     if isinstance(value, (tuple, list, set, frozenset, dict)):
-        texts = [any_constant(one) or _UNKNOWN for one in (value.items() if isinstance(value, dict) else value)]
+        texts = [any_constant(one, models) or _UNKNOWN for one in (value.items() if isinstance(value, dict) else value)]
         return f"({','.join(sorted(texts) if isinstance(value, (set, frozenset)) else texts)})"
     return plain_constant(value)
+
+
+def _model_defaults(cls: Any) -> list[tuple[str, Any, Any]]:
+    """Like `_record_fields`, for a pydantic model."""
+    return [(one.name, one.default, one.factory) for one in model_fields(cls)] if is_model(cls) else []
 
 
 def _field_defaults(cls: Any) -> Iterable[tuple[str, Any]]:

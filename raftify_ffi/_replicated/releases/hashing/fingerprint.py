@@ -14,16 +14,16 @@ from __future__ import annotations
 import enum
 import sys
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import partial
 from typing import Any, Final, TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
 from ...._util.canonical import ordered
 from ...codec.added_values import types_within
 from ...codec.annotations import kind_at
+from ...codec.type_info import type_info
 from ...codec.values import Codec
 from ...definition.interface import ALARM_HANDLER, Interface
 from ...definition.layout import Field, Marked, Part
@@ -184,7 +184,8 @@ class _Hasher:
         """A change counts as marked if each of the part's commands has the marker."""
         markers = [set(changed) for changed in part.layout.changes.values()] or [set()]
         changed = tuple(sorted(set.intersection(*markers)))
-        return replace(_of_value(part.layout.initial[name]), changed=changed, since=self._application.since[part.cls])
+        body = _of_value(part.layout.initial[name], self._application.models)
+        return replace(body, changed=changed, since=self._application.since[part.cls])
 
 
 def _decoded_records(signature: Signature) -> list[tuple[type[Any], int]]:
@@ -194,7 +195,7 @@ def _decoded_records(signature: Signature) -> list[tuple[type[Any], int]]:
     for name, kind in sorted(signature.kinds.items()):
         if not kind.classes:
             continue
-        within = types_within(msgspec.inspect.type_info(kind.annotation), since=added.get(name, 0))
+        within = types_within(type_info(kind.annotation), since=added.get(name, 0))
         for inner, _, since in sorted(within, key=lambda one: repr(one[1])):
             if hasattr(inner, "cls"):
                 found.append((typing.get_origin(inner.cls) or inner.cls, since))
@@ -205,13 +206,15 @@ def _of_added_field(field: Field, marked: Marked) -> Body:
     body = _of_value(marked.default())
     if not field.own.records or field.table is not None:
         return body
-    data = Codec(kind_at(field.own, marked.version)).encode(ordered(marked.default(), offsets=True))
+    data = Codec(kind_at(field.own, marked.version)).encode(
+        ordered(marked.default(), offsets=True, models=field.own.models)
+    )
     return replace(body, by_version=((0, short_hash([data.hex()])),))
 
 
-def _of_value(value: Any) -> Body:
+def _of_value(value: Any, models: Container[type] = ()) -> Body:
     text = short_hash([plain_constant(value) or ""])
-    return Body(text, text, by_version=((0, short_hash([any_constant(value) or ""])),))
+    return Body(text, text, by_version=((0, short_hash([any_constant(value, models) or ""])),))
 
 
 def _of_encoded(data: bytes, version: int) -> Body:

@@ -1,0 +1,297 @@
+"""Translates the fields of a pydantic model to the annotations that msgspec understands.
+
+It imports from pydantic only once it has been given a model, so the application has imported it already.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import types
+import typing
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from datetime import date, datetime
+from typing import Annotated, Any, Final, Literal, NamedTuple, Union
+
+import msgspec
+
+from .defaults import is_constant_factory
+from .json_type import Json
+from .since import Since
+
+OLDEST_PYDANTIC: Final = (2, 9)
+UNIONS: Final = (Union, types.UnionType)
+
+_Limits = dict[str, Any]
+
+_BOUNDS: Final = ("gt", "ge", "lt", "le")
+_LENGTHS: Final = ("min_length", "max_length")
+LIMIT_NAMES: Final = (*_BOUNDS, *_LENGTHS, "multiple_of", "pattern")
+#: pydantic's names for plain types with a validator, with the part of the validator that msgspec can check.
+_VALIDATED_TYPES: Final[dict[str, tuple[type, _Limits]]] = {
+    "EmailStr": (str, {}),
+    "AwareDatetime": (datetime, {"tz": True}),
+    "NaiveDatetime": (datetime, {"tz": False}),
+    "PastDatetime": (datetime, {}),
+    "FutureDatetime": (datetime, {}),
+    "PastDate": (date, {}),
+    "FutureDate": (date, {}),
+}
+#: The syntax that Python reads differently than pydantic's regular expressions, or only in some of its versions.
+_UNPORTABLE_PATTERN: Final = re.compile(r"\\[pPwWbBz<>]|\[\^?[^\]]*(\[|&&|--|~~|\|\|)|[*+?}]\+|.\(\?[a-zA-Z]+\)")
+
+
+class ModelField(NamedTuple):
+    """A field as its model declares it. `default` and `factory` are `msgspec.NODEFAULT` if it has none."""
+
+    name: str
+    #: With all its metadata, such as constraints and `Since`.
+    annotation: Any
+    default: Any
+    factory: Any
+    #: The keywords by which the constructor may accept it.
+    keywords: tuple[str, ...]
+
+    @property
+    def has_constant_default(self) -> bool:
+        """Whether the data of another class version may lack the field. `Since` verifies that a default is constant."""
+        is_added = any(isinstance(one, Since) for one in getattr(self.annotation, "__metadata__", ()))
+        return is_added or self.default is not msgspec.NODEFAULT or is_constant_factory(self.factory)
+
+
+def model_fields(cls: Any) -> list[ModelField]:
+    """Returns the fields of a model in the order of their declaration."""
+    fields = []
+    for name, field in cls.model_fields.items():
+        annotation = _with_metadata(_resolved(field.annotation, cls), field.metadata)
+        factory = field.default_factory or msgspec.NODEFAULT
+        default = msgspec.NODEFAULT if field.is_required() or field.default_factory else field.default
+        if type(default) in (list, dict, set) and not default:
+            default, factory = msgspec.NODEFAULT, type(default)
+
+        aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+        keywords = (name, *(one for one in aliases if isinstance(one, str)))
+        fields.append(ModelField(name, annotation, default, factory, keywords))
+    return fields
+
+
+def _with_metadata(annotation: Any, metadata: Sequence[Any]) -> Any:
+    arguments = (annotation, *metadata)
+    return Annotated[arguments] if metadata else annotation
+
+
+def _resolved(annotation: Any, cls: Any) -> Any:
+    """On Python 3.10, pydantic leaves the string in an annotation such as `list["Line"]`."""
+    if not isinstance(annotation, str):
+        return with_arguments(annotation, lambda inner: _resolved(inner, cls))
+
+    holder = type("Holder", (), {"__annotations__": {"field": annotation}})
+    for base in cls.__mro__:
+        module = getattr(sys.modules.get(base.__module__), "__dict__", {})
+        with suppress(NameError):
+            return typing.get_type_hints(holder, module, {base.__name__: base}, include_extras=True)["field"]
+    return annotation
+
+
+def prepare_model(cls: Any) -> None:
+    """Resolves a model's forward references. Raises `TypeError` unless its instances are nothing but their fields."""
+    import pydantic
+
+    name = cls.__name__
+    if tuple(map(int, pydantic.VERSION.split(".")[:2])) < OLDEST_PYDANTIC:
+        raise outdated_pydantic(name)
+    if cls is pydantic.BaseModel:
+        raise TypeError("BaseModel has no fields to store; name your own model")
+    if cls.__pydantic_generic_metadata__["parameters"]:
+        raise TypeError(f"{name} is generic; give it concrete type arguments, as in `{name.partition('[')[0]}[int]`")
+    if cls.__pydantic_root_model__:
+        raise TypeError(f"{name} is a RootModel, which is not supported; use the type of `{name}.root` instead")
+    if cls.model_config.get("table"):
+        raise TypeError(f"{name} is a database table, whose rows belong to a session; use a model without table=True")
+    if cls.model_config.get("extra") == "allow":
+        raise TypeError(
+            f'{name} has extra="allow", but extra attributes have no declared type; remove that option, and keep '
+            "them in a field such as `details: dict[str, JsonValue]`"
+        )
+
+    for attribute in cls.__private_attributes__:
+        raise TypeError(
+            f"{name}.{attribute} is a private attribute, which would not be stored; make it a field, or compute it "
+            "in a property"
+        )
+    if cls.model_post_init is not pydantic.BaseModel.model_post_init or hasattr(cls, "__post_init__"):
+        hook = "__post_init__" if hasattr(cls, "__post_init__") else "model_post_init"
+        raise TypeError(
+            f"{name}.{hook} is not supported, because it would not run when a model is decoded; set fields in a "
+            '`@model_validator(mode="after")`, and compute anything else in a property'
+        )
+
+    if not cls.__pydantic_complete__:
+        cls.model_rebuild()
+
+
+def outdated_pydantic(name: str) -> TypeError:
+    oldest = ".".join(map(str, OLDEST_PYDANTIC))
+    return TypeError(
+        f"{name} is a model of a pydantic older than {oldest}, which is not supported; run "
+        f"`pip install 'pydantic>={oldest}'`, and derive it from pydantic.BaseModel"
+    )
+
+
+def is_json_value(annotation: Any) -> bool:
+    """Returns whether this is `pydantic.JsonValue`."""
+    module = sys.modules.get("pydantic.types")
+    return module is not None and annotation is getattr(module, "JsonValue", Json)
+
+
+def with_arguments(annotation: Any, convert: Callable[[Any], Any]) -> Any:
+    """Converts the types directly within an annotation. Returns the same object if none of them changes."""
+    origin = typing.get_origin(annotation)
+    if origin is None or origin is Literal:
+        return annotation
+
+    arguments = (annotation.__origin__,) if origin is Annotated else typing.get_args(annotation)
+    converted = tuple(map(convert, arguments))
+    if all(new is old for new, old in zip(converted, arguments)):
+        return annotation
+
+    if origin is Annotated:
+        return _with_metadata(converted[0], annotation.__metadata__)
+    if origin in UNIONS:
+        return Union[converted]  # noqa: UP007  (the members are only known at run time)
+    return origin[converted if len(converted) > 1 else converted[0]]
+
+
+class FieldTranslator:
+    """Translates the annotations of one model. Only with `keeps_limits` do its constraints become `msgspec.Meta`."""
+
+    def __init__(self, cls: Any, keeps_limits: bool) -> None:
+        self._keeps_limits = keeps_limits
+        lengths = {name: cls.model_config.get(f"str_{name}") for name in _LENGTHS}
+        self._string_limits = {name: length for name, length in lengths.items() if length is not None}
+        #: The aliases that are being expanded.
+        self._aliases: list[Any] = []
+
+    def translate(self, annotation: Any, limits: _Limits | None = None) -> Any:
+        """`limits` are the constraints that apply to the annotation from outside."""
+        limits = limits or {}
+        origin = typing.get_origin(annotation)
+        if is_json_value(annotation):
+            return Json
+        if origin is Annotated:
+            return self._annotated(annotation, limits)
+        if origin in UNIONS:
+            return self._union(annotation, limits)
+        if type(origin or annotation).__name__ == "TypeAliasType":  # from `typing` or `typing_extensions`
+            return self._alias(annotation, limits)
+        if isinstance(annotation, typing.NewType):
+            return self.translate(annotation.__supertype__, limits)
+
+        is_of_pydantic = isinstance(annotation, type) and annotation.__module__.startswith("pydantic.")
+        if is_of_pydantic and annotation.__name__ in _VALIDATED_TYPES:
+            annotation, implied = _VALIDATED_TYPES[annotation.__name__]
+            limits = implied | limits
+        elif annotation is str:
+            limits = self._string_limits | limits
+
+        annotation = with_arguments(annotation, self.translate)
+        limits = _expressible(annotation, limits) if self._keeps_limits else {}
+        return Annotated[annotation, msgspec.Meta(**limits)] if limits else annotation
+
+    def _annotated(self, annotation: Any, outer: _Limits) -> Any:
+        own = [one for one in annotation.__metadata__ if isinstance(one, msgspec.Meta)]
+        limits = _limits_in(annotation.__metadata__) | outer
+        limits = {name: limit for name, limit in limits.items() if all(getattr(one, name) is None for one in own)}
+
+        inner = self.translate(annotation.__origin__, limits)
+        return _with_metadata(inner, own)
+
+    def _union(self, annotation: Any, limits: _Limits) -> Any:
+        members = [self.translate(one, limits) for one in typing.get_args(annotation)]
+
+        # msgspec cannot apply one member's limits beside these, or beside another member of the same type.
+        plain = [one.__origin__ if typing.get_origin(one) is Annotated else one for one in members]
+        has_conflict = any(_is_fixed_tuple(one) or typing.get_origin(one) is Literal for one in plain)
+        if self._keeps_limits and (has_conflict or any(plain.count(one) > 1 for one in plain)):
+            keeps_limits, self._keeps_limits = self._keeps_limits, False
+            members = [self.translate(one) for one in typing.get_args(annotation)]
+            self._keeps_limits = keeps_limits
+        return Union[tuple(members)]  # noqa: UP007  (the members are only known at run time)
+
+    def _alias(self, annotation: Any, limits: _Limits) -> Any:
+        alias = typing.get_origin(annotation) or annotation
+        if alias in self._aliases:
+            raise TypeError(f"{alias.__name__} is recursive, which is not supported; for any JSON value, use JsonValue")
+
+        arguments = tuple(map(self.translate, typing.get_args(annotation)))
+        self._aliases.append(alias)
+        translated = self.translate(alias.__value__[arguments] if arguments else alias.__value__, limits)
+        self._aliases.pop()
+        return translated
+
+
+def flat_metadata(metadata: Iterable[Any]) -> list[Any]:
+    """Replaces each `Field(…)` by the metadata that it holds."""
+    flat: list[Any] = []
+    for one in metadata:
+        is_field = type(one).__module__.startswith("pydantic.") and hasattr(one, "metadata")
+        flat += one.metadata if is_field else [one]
+    return flat
+
+
+def _limits_in(metadata: Iterable[Any]) -> _Limits:
+    limits: _Limits = {}
+    for one in flat_metadata(metadata):
+        if type(one).__module__.partition(".")[0] in ("pydantic", "annotated_types"):
+            limits |= {name: limit for name in LIMIT_NAMES if (limit := getattr(one, name, None)) is not None}
+    return limits
+
+
+def _is_fixed_tuple(annotation: Any) -> bool:
+    return typing.get_origin(annotation) is tuple and ... not in typing.get_args(annotation)
+
+
+def _expressible(annotation: Any, limits: _Limits) -> _Limits:
+    """Returns the limits that msgspec checks for this type as pydantic does."""
+    cls = typing.get_origin(annotation) or annotation
+    lengths: _Limits = {name: limits[name] for name in _LENGTHS if name in limits}
+
+    if cls is int or cls is float:
+        return _number_limits(cls, limits)
+    if cls is str:
+        pattern = _portable_pattern(limits.get("pattern"))
+        return lengths if pattern is None else lengths | {"pattern": pattern}
+    if cls is datetime:
+        return {"tz": limits["tz"]} if "tz" in limits else {}
+    has_length = cls in (bytes, list, set, frozenset, tuple, dict) and not _is_fixed_tuple(annotation)
+    return lengths if has_length else {}
+
+
+def _number_limits(cls: type, limits: _Limits) -> _Limits:
+    # pydantic allows a rounding error in a multiple of a float.
+    names = (*_BOUNDS, "multiple_of") if cls is int else _BOUNDS
+    found = {}
+    for name in names:
+        limit: Any = limits.get(name)
+        if type(limit) in (int, float) and abs(limit) < (1 << 63) - 1 and cls(limit) == limit:
+            found[name] = cls(limit)
+
+    # msgspec takes only one bound on each side.
+    if "gt" in found and "ge" in found:
+        del found["ge" if found["gt"] >= found["ge"] else "gt"]
+    if "lt" in found and "le" in found:
+        del found["le" if found["lt"] <= found["le"] else "lt"]
+    return found
+
+
+def _portable_pattern(pattern: Any) -> str | None:
+    if isinstance(pattern, re.Pattern) and pattern.flags == re.UNICODE:
+        pattern = pattern.pattern
+    if not isinstance(pattern, str) or _UNPORTABLE_PATTERN.search(pattern):
+        return None
+    try:
+        re.compile(pattern)
+    except re.error:
+        return None
+    return pattern

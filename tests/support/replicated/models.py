@@ -1,0 +1,27 @@
+"""Helpers for the tests of pydantic models."""
+
+from __future__ import annotations
+
+import dataclasses
+from datetime import datetime
+from typing import Any
+
+import msgspec
+from pydantic import BaseModel
+
+
+def described(value: Any) -> Any:
+    """Returns plain data that is equal only for values with the same classes, contents, order and set fields."""
+    if isinstance(value, BaseModel):
+        return type(value).__name__, described(vars(value)), sorted(value.model_fields_set)
+    if dataclasses.is_dataclass(value):
+        return type(value).__name__, described(vars(value))
+    if isinstance(value, msgspec.Struct):
+        return type(value).__name__, described(msgspec.structs.asdict(value))
+    if isinstance(value, dict):
+        return [(key, described(item)) for key, item in value.items()]
+    if isinstance(value, (set, frozenset)):
+        return type(value).__name__, sorted(map(described, value))
+    if isinstance(value, (list, tuple)):
+        return type(value).__name__, list(map(described, value))
+    return value.isoformat() if isinstance(value, datetime) else repr(value)
