@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import socket
 import uuid
 from contextlib import closing
@@ -64,6 +65,13 @@ def visits(node: Node) -> int:
 
 def batteries(node: Node) -> int:
     return _call(node, "add", "count")
+
+
+def orders(node: Node) -> int:
+    line = {"item": "tea", "count": 1, "price": "1"}
+    order = {"id": str(uuid.uuid4()), "placed": "2027-01-01T00:00:00Z", "customer": "ann", "lines": [line]}
+    _call(node, "place", json.dumps(order | {"status": "open", "note": None}))
+    return len(_call(node, "page", "null", 100))
 
 
 def jobs(node: Node) -> int:

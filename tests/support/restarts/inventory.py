@@ -19,6 +19,7 @@ KIT = Page("docs/kit/kit.md")
 MEMBERSHIP = Page("docs/operations/membership.md")
 VERSIONS = Page("docs/guides/versions.md")
 WEB_SERVERS = Page("docs/operations/web-servers.md")
+FASTAPI = Page("examples/fastapi/README.md")
 PROGRAMS = Page("examples/programs/README.md")
 PYTHON = Page("examples/python/README.md")
 
@@ -175,6 +176,13 @@ RECIPES = {
         counters.sql,
         ready="",
         packages=["django"],
+    ),
+    "example-fastapi": Recipe(
+        FASTAPI.beside("app.py", "shop.py"),
+        FASTAPI.commands("env NODE_ID="),
+        counters.orders,
+        ready="Uvicorn running",
+        packages=["fastapi", "uvicorn"],
     ),
     "example-batteries": _program("batteries.py", counters.batteries),
     "example-jobs": _program("jobs.py", counters.jobs),

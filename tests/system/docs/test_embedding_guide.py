@@ -48,6 +48,8 @@ def test_the_services_hand_over_their_work_and_accept_a_new_node_and_a_web_serve
         )
         with urllib.request.urlopen(put), urllib.request.urlopen(url) as reply:
             assert json.load(reply) == value
+        with urllib.request.urlopen(workspace.adapt("http://127.0.0.1:8001/readyz")) as reply:
+            assert reply.read() == b"ok"
         with workspace.start(serve) as second:
             second.wait_for_line("connect to it as a client")
             assert second.wait() != 0

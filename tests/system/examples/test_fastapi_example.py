@@ -1,0 +1,172 @@
+"""The service in examples/fastapi, as its README starts it."""
+
+from __future__ import annotations
+
+import json
+import resource
+import signal
+import threading
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from support.harness import wait_settled_at
+from support.plugins.skips import need
+from support.polling import TIMEOUT, eventually
+from support.restarts.recipe import Page, workspace_with
+from support.running.processes import Process
+
+README = Page("examples/fastapi/README.md")
+ORDER = {"customer": "ann", "lines": [{"item": "tea", "price": "4.50"}], "note": "ring twice"}
+
+
+class Service:
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.workspace = workspace_with(README.beside("app.py", "shop.py"), directory)
+        self.processes: dict[int, Process] = {}
+        self._stack = stack
+
+    def start(self, *nodes: int) -> None:
+        for node in nodes:
+            command = README.command(f"env NODE_ID={node}") + " --no-access-log"
+            self.processes[node] = self._stack.enter_context(self.workspace.start(command))
+        for node in nodes:
+            self.processes[node].wait_for_line("Uvicorn running")
+
+    def wait_until_ready(self) -> None:
+        for node in (1, 2, 3):
+            eventually(f"node {node} is ready", lambda node=node: self.request(node, "GET", "/readyz")[0] == 200)
+
+    def leader(self) -> int:
+        return wait_settled_at([self.workspace.adapt(f"127.0.0.1:700{node}") for node in (1, 2, 3)])
+
+    def request(self, node: int, method: str, path: str, body: object = None) -> tuple[int, Any]:
+        with closing(HTTPConnection(self.workspace.adapt(f"127.0.0.1:800{node}"), timeout=TIMEOUT)) as connection:
+            data = None if body is None else json.dumps(body)
+            connection.request(method, path, data, {"Content-Type": "application/json"})
+            reply = connection.getresponse()
+            text = reply.read().decode()
+        return reply.status, json.loads(text) if text.startswith(("{", "[")) else text
+
+    def orders(self, node: int) -> list[dict[str, Any]]:
+        orders: list[dict[str, Any]] = []
+        while True:
+            status, page = self.request(node, "GET", f"/orders?after={orders[-1]['id']}" if orders else "/orders")
+            assert status == 200, page
+            if not page:
+                return orders
+            orders += page
+
+
+@pytest.fixture
+def service(tmp_path: Path) -> Iterator[Service]:
+    for package in ("fastapi", "uvicorn"):
+        pytest.importorskip(package)
+    with ExitStack() as stack:
+        yield Service(tmp_path, stack)
+
+
+class Load:
+    """Places and pays orders through every node, and records what the service has acknowledged."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self.stopped = threading.Event()
+        self.placed: list[str] = []
+        self.paid: list[str] = []
+
+    def run(self, node: int) -> None:
+        while not self.stopped.is_set():
+            key = str(uuid.uuid4())
+            if self._succeeds(node, "POST", "/orders", ORDER | {"id": key}):
+                self.placed.append(key)
+                if self._succeeds(node, "PATCH", f"/orders/{key}", {"status": "paid"}):
+                    self.paid.append(key)
+
+    def _succeeds(self, node: int, method: str, path: str, body: object) -> bool:
+        try:
+            status, reply = self._service.request(node, method, path, body)
+        except (OSError, HTTPException):
+            self.stopped.wait(0.05)  # the process is down
+            return False
+        assert status in (200, 201, 202, 503, 504), reply
+        return status < 300
+
+    def wait_for_progress(self) -> None:
+        goal = len(self.paid) + 30
+        eventually("more orders are paid", lambda: len(self.paid) >= goal)
+
+
+def test_no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load(service: Service) -> None:
+    need("curl")
+    service.start(1)
+    assert [service.request(1, "GET", path)[0] for path in ("/healthz", "/readyz")] == [200, 503]
+    service.start(2, 3)
+    service.wait_until_ready()
+    for line in README.code("while app.py runs").splitlines():
+        done = service.workspace.run(line)
+        assert done.returncode == 0, done.stderr
+    (first,) = json.loads(done.stdout)
+
+    path = f"/orders/{first['id']}"
+    assert service.request(1, "PATCH", path, {"note": "gift"}) == (200, first | {"note": "gift"})
+    assert service.request(2, "PATCH", path, {"status": "paid"})[1]["note"] == "gift"
+    assert service.request(3, "PATCH", path, {"note": None}) == (200, first | {"status": "paid"})
+    assert service.request(1, "POST", "/orders", first)[0] == 409
+    assert service.request(1, "POST", "/orders", ORDER | {"lines": []})[0] == 422
+    assert [service.request(2, method, path)[0] for method in ("DELETE", "GET")] == [204, 404]
+
+    load = Load(service)
+    with ThreadPoolExecutor(6) as pool:
+        clients = [pool.submit(load.run, node) for node in (1, 2, 3) * 2]
+        try:
+            load.wait_for_progress()
+            leader = service.leader()
+            service.processes[leader].kill()
+            load.wait_for_progress()
+            service.start(leader)
+            service.wait_until_ready()
+            load.wait_for_progress()
+        finally:
+            load.stopped.set()
+    for client in clients:
+        client.result()
+
+    orders = service.orders(leader)
+    assert {order["id"] for order in orders} >= set(load.placed)
+    assert {order["id"] for order in orders if order["status"] == "paid"} >= set(load.paid)
+    assert {order["note"] for order in orders} == {ORDER["note"]}
+    assert all(service.orders(node) == orders for node in (1, 2, 3))
+
+    service.processes[1].interrupt(signal.SIGTERM)
+    service.processes[1].wait()
+    assert list(service.workspace.directory.glob("shop-data/node-1/snapshots/*.snapshot"))
+
+
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="it limits another process's files")
+@pytest.mark.deep
+def test_a_process_exits_if_its_node_fails_and_recovers_when_it_is_restarted(service: Service) -> None:
+    service.start(1, 2, 3)
+    service.wait_until_ready()
+    leader = service.leader()
+    follower = leader % 3 + 1
+    process = service.processes[follower]
+
+    resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (1, 1))  # each write to its log now fails
+    status, order = service.request(leader, "POST", "/orders", ORDER)
+    assert status == 201
+    assert process.wait() == 1
+    process.wait_for_output(f"node {follower} has failed")
+
+    service.start(follower)
+    service.wait_until_ready()
+    assert service.orders(follower) == [order]
+
+    done = service.workspace.run(f"raftify_cli rehearse shop-data/node-{leader} --store shop:Shop --against shop:Shop")
+    assert (done.returncode, done.stderr) == (0, ""), done.stdout
