@@ -1,19 +1,24 @@
 """`make bench BENCH=--atomic`: the CPU time of a command in an atomic class, next to the same command in another class.
 
-It applies log entries as a node does, but without one. The engine and the network would add the same time to both.
+The first table has whole calls on a real node, which is in this process. The second has only the step that applies a log
+entry, without the engine and the caller, which add the same time to both classes.
 """
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 import statistics
 import time
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from cluster import DATA, free_ports
 from orders import ORDER, Order
 
-from raftify_ffi import Replicated, Table, command
+from raftify_ffi import Config, Raft, Replicated, Table, command
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.store_interface import Batch
 from raftify_ffi._replicated.definition.replicated import signature_of
@@ -23,7 +28,8 @@ from raftify_ffi._replicated.machine.machine import Machine
 GOAL = 1.25
 ROWS = 10_000
 BATCH = 1000
-ROUNDS = 60
+ROUNDS = 30
+INFLIGHT = 250
 
 
 @dataclass
@@ -94,17 +100,39 @@ UNCHANGED_CODE = {
 }
 
 
-class Replica:
-    def __init__(self, cls: type[Shop]) -> None:
-        self._cls = cls
-        self.machine = Machine(cls())
-        self._place: Callable[..., Any] = placed(1, False, NEWEST_FORMAT)
-        self.machine.apply(self.machine.bootstrap.entry, self._place(1, 1, 0.0))
-        self.cpu_seconds("fill", range(ROWS), ())
+class Node:
+    """Makes whole calls on a cluster of one."""
 
-    def cpu_seconds(self, name: str, keys: range, arguments: tuple[Any, ...]) -> float:
+    def __init__(self, cls: type[Shop]) -> None:
+        self._cls, self.state = cls, cls()
+        config = Config(log_dir=str(DATA / cls.__name__))
+        self.raft = Raft.build(1, f"127.0.0.1:{free_ports(1)[0]}", self.state, config)
+
+    async def cpu_seconds(self, name: str, keys: range, arguments: tuple[Any, ...]) -> float:
+        """Makes one call for each key, and returns the time of a call in all threads."""
+        method = getattr(self._cls, name)
+
+        async def call_in_turn(own_keys: range) -> None:
+            for key in own_keys:
+                await self.raft.call(method, key, *arguments)
+
+        started = time.process_time()
+        await asyncio.gather(*(call_in_turn(keys[first::INFLIGHT]) for first in range(INFLIGHT)))
+        return (time.process_time() - started) / len(keys)
+
+
+class Replica:
+    """Applies log entries as a node does, but without one."""
+
+    def __init__(self, cls: type[Shop]) -> None:
+        self._cls, self.state = cls, cls()
+        self._machine = Machine(self.state)
+        self._place: Callable[..., Any] = placed(1, False, NEWEST_FORMAT)
+        self._machine.apply(self._machine.bootstrap.entry, self._place(1, 1, 0.0))
+
+    async def cpu_seconds(self, name: str, keys: range, arguments: tuple[Any, ...]) -> float:
         """Applies a batch with one call for each key, and returns the time of a call."""
-        machine, signature = self.machine, signature_of(getattr(self._cls, name))
+        machine, signature = self._machine, signature_of(getattr(self._cls, name))
         entries = [machine.interface.beginning(name) + signature.write((key, *arguments), {}) for key in keys]
         positions = [self._place(index, 1, 0.0) for index, _ in enumerate(entries, machine.index + 1)]
         apply: Any = machine.begin_batch(Batch.of(*zip(entries, positions)))
@@ -115,29 +143,40 @@ class Replica:
         return (time.process_time() - started) / len(entries)
 
 
-def compare(plain: Replica, atomic: Replica, name: str, text: str, arguments: tuple[Any, ...]) -> None:
-    pairs = []
-    for number in range(ROUNDS):
-        start = number * BATCH % ROWS
-        keys = range(start, start + BATCH)
-        pairs.append((plain.cpu_seconds(name, keys, arguments), atomic.cpu_seconds(name, keys, arguments)))
+async def compare(title: str, plain: Node | Replica, atomic: Node | Replica) -> None:
+    for side in (plain, atomic):
+        await side.cpu_seconds("fill", range(ROWS), ())
 
-    plain_us, atomic_us = (statistics.median(column) * 1e6 for column in zip(*pairs))
-    ratio = statistics.median(after / before for before, after in pairs)
-    goal = f"at most {GOAL}" if name in WITH_GOAL else "none"
-    print(f"| {text} | {plain_us:.1f} | {atomic_us:.1f} | {ratio:.2f} | {goal} |", flush=True)
+    print(f"\natomic classes, next to explicit assignments: {title}\n")
+    print("| a command that | CPU us, explicit | CPU us, atomic | ratio | goal |\n|---|---|---|---|---|")
+    for name, (text, arguments) in (WITH_GOAL | UNCHANGED_CODE).items():
+        pairs = []
+        for number in range(ROUNDS):
+            start = number * BATCH % ROWS
+            keys = range(start, start + BATCH)
+            pairs.append([await side.cpu_seconds(name, keys, arguments) for side in (plain, atomic)])
+
+        plain_us, atomic_us = (statistics.median(column) * 1e6 for column in zip(*pairs))
+        ratio = statistics.median(after / before for before, after in pairs)
+        goal = f"at most {GOAL}" if name in WITH_GOAL else "none"
+        print(f"| {text} | {plain_us:.1f} | {atomic_us:.1f} | {ratio:.2f} | {goal} |", flush=True)
+
+    if any(getattr(atomic.state, name) != getattr(plain.state, name) for name in Shop.__annotations__):
+        raise SystemExit("bench: the atomic class has another state than the plain one, so its figures do not count")
+
+
+async def compare_on_nodes() -> None:
+    async with AsyncExitStack() as stack:
+        stack.callback(shutil.rmtree, DATA, ignore_errors=True)
+        plain, atomic = Node(Shop), Node(AtomicShop)
+        for node in (plain, atomic):
+            await stack.enter_async_context(node.raft)
+        await compare(f"whole calls on one node, {INFLIGHT} in flight", plain, atomic)
 
 
 def measure() -> None:
-    plain, atomic = Replica(Shop), Replica(AtomicShop)
-    print("\natomic classes, next to explicit assignments\n")
-    print("| a command that | CPU us, explicit | CPU us, atomic | ratio | goal |\n|---|---|---|---|---|")
-    for name, (text, arguments) in (WITH_GOAL | UNCHANGED_CODE).items():
-        compare(plain, atomic, name, text, arguments)
-
-    ours, theirs = atomic.machine.state, plain.machine.state
-    if any(getattr(ours, name) != getattr(theirs, name) for name in Shop.__annotations__):
-        raise SystemExit("bench: the atomic class has another state than the plain one, so its figures do not count")
+    asyncio.run(compare_on_nodes())
+    asyncio.run(compare("only applying the entry", Replica(Shop), Replica(AtomicShop)))
 
 
 if __name__ == "__main__":

@@ -447,7 +447,10 @@ class Applier:
         if self._stop_on_error:
             self._apply_failed(request, index, error)
         text = text_of(error)
-        self.tracebacks.report("a command", error, "Changes made before an exception remain, so validate first")
+        if self._store.undoes_failed_commands:
+            self.tracebacks.report("a command", error, "Its changes were undone")
+        else:
+            self.tracebacks.report("a command", error, "Changes made before an exception remain, so validate first")
         if self._error_log.wants_details():
             self._error_log.tell(index, term_of(index, table), text, error, kind)
         else:

@@ -224,6 +224,11 @@ class Store(ABC):
     #: explains that, it saves and empties the store, and returns True. `open` is then called again.
     reset_diverged: Callable[[bytes, Path], Awaitable[bool]] | None = None
 
+    @property
+    def undoes_failed_commands(self) -> bool:
+        """Whether a command that raises now would leave the state as it was."""
+        return False
+
     @abstractmethod
     def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
         """Returns a function that the node calls with each command, in order. Between two calls, it may run readers.

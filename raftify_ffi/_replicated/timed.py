@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import copy
 import functools
-import inspect
 import math
 from collections.abc import Callable, Iterable, Iterator, Sized
 from datetime import timedelta
@@ -22,7 +21,7 @@ from msgspec import Meta
 from .._apply.faults import is_node_fault
 from .._capacity.ledger import Account, text_size
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
-from .context import RUNNING, MomentAlone
+from .context import RUNNING
 from .definition.format_markers import Derived, Removed, internal_from
 from .definition.interface import ALARM_HANDLER, Interface
 from .definition.methods import command
@@ -272,13 +271,6 @@ class Timed(Replicated):
     def __init__(self) -> None:
         self.alarms = Alarms()
 
-    if not TYPE_CHECKING:  # hidden so that type checkers see the keywords of `Replicated`
-
-        def __init_subclass__(cls, **keywords):
-            super().__init_subclass__(**keywords)
-            if cls.__raftify__.atomic_since is not None:
-                _wrap_alarm_handler(cls)
-
     def _own_alarms(self) -> OwnAlarms | None:
         return None
 
@@ -304,7 +296,7 @@ class Timed(Replicated):
 
         def handle(name: str) -> None:
             where = f"{type(self).__name__}.{ALARM_HANDLER}"
-            transactions.run(where, self, lambda state: state.on_alarm(name))
+            transactions.run(where, self, lambda state, name: state.on_alarm(name), name)
 
         transactions = transactions_of(versions_of(type(self))[self.raft.version].layout)
         transactions.run_between(self, lambda: _fire_alarms(self, term, at, seen, handle))
@@ -329,23 +321,6 @@ def _fire_alarms(timed: Timed, term: int, at: float, seen: int, handle: Callable
             break
     if failure is not None:
         raise failure
-
-
-def _wrap_alarm_handler(cls: type[Timed]) -> None:
-    """Makes `on_alarm` a transaction when a test calls it directly. One with `@command` already is."""
-    handler = inspect.getattr_static(cls, ALARM_HANDLER)
-    if not inspect.isfunction(handler) or inspect.isgeneratorfunction(handler) or inspect.iscoroutinefunction(handler):
-        return
-    if handler.__globals__ is globals():
-        return  # it is the default, or a base class has wrapped it
-
-    @functools.wraps(handler)
-    def on_alarm(self: Timed, *arguments: Any, **named: Any) -> Any:
-        if type(self.raft) is MomentAlone:
-            return self.raft._bound(handler, self)(*arguments, **named)
-        return handler(self, *arguments, **named)
-
-    setattr(cls, ALARM_HANDLER, on_alarm)
 
 
 def timed_parts(interface: Interface) -> list[tuple[str, ...]]:

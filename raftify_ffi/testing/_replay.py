@@ -83,7 +83,7 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault], cras
             change = difference(before, after, "before", "after")
             if step.query:
                 faults.append(Fault("query", number, change))
-            elif error is not None:
+            elif error is not None and not alone.store.undoes_failed_commands:  # a time report outlasts a failed alarm
                 faults.append(Fault("half", number, f"{text_of(error)}\n{change}"))
         if step.is_listed:
             crashes.add(step.text, error, step.command)

@@ -7,6 +7,7 @@
 - `query_check.py`: queries that change the state. `state_id.py`: noticing a replaced state.
 - `layout.py`: the fields and parts. `part_paths.py`: finding a part and running its methods.
 - `atomic_classes.py`: `atomic=`, and the fields that it allows. `transactions.py`: running such a class's commands.
+- `direct_calls.py`: its other methods, when no node calls them.
 - `upgrades.py`: the versions that a class covers. `carry_over.py`: the fields that a migration keeps.
 - `format_markers.py`, `costs.py` and `accounts.py`: the formats and memory of the library's parts.
 """

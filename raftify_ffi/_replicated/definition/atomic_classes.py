@@ -12,7 +12,7 @@ from ..codec.additions import Since
 from ..codec.annotations import Kind, analyze_type
 from ..codec.json_type import JsonType
 from ..table.typed import Table
-from .layout import Layout
+from .layout import Layout, Part
 
 #: What to write instead of a mutable type: as the type of a field, and within that type.
 _REPLACEMENTS: Final[dict[type, tuple[str, str]]] = {
@@ -56,15 +56,14 @@ def first_atomic_version(cls: type[Any], atomic: object) -> int | None:
 def check_atomic_fields(cls: type[Any], layout: Layout) -> None:
     """Raises `TypeError` unless all fields are tables, immutable values, or the alarms of `Timed`."""
     kind = cls.__name__
-    has_kit_tables = not all(issubclass(table.cls, Table) for table in layout.tables.values())
-    if has_kit_tables or layout.added or layout.removed or layout.derived:
+    if derives_from_kit(layout):
         raise TypeError(
             f"{kind} is atomic, so it cannot derive from a class of the kit, whose changes cannot be undone; remove "
             "atomic=, or that base class"
         )
 
     for name, part in layout.parts.items():
-        if part.key is not None or not vars(part.cls).get("_JOINS_TRANSACTIONS"):
+        if not _is_alarms(part):
             raise TypeError(
                 f"{kind}.{name} is a part, which an atomic class cannot have; move the fields of {part.cls.__name__} "
                 f"into {kind}, store them as the rows of a Table, or remove atomic="
@@ -76,6 +75,20 @@ def check_atomic_fields(cls: type[Any], layout: Layout) -> None:
                 f"{kind}.{name} is mutable, but the fields of an atomic class must be tables or immutable values; "
                 f"{_advice_for(field)}"
             )
+
+
+def derives_from_kit(layout: Layout) -> bool:
+    has_kit_tables = not all(issubclass(table.cls, Table) for table in layout.tables.values())
+    return has_kit_tables or bool(layout.added or layout.removed or layout.derived)
+
+
+def has_parts(layout: Layout) -> bool:
+    """The alarms of `Timed` do not count."""
+    return not all(map(_is_alarms, layout.parts.values()))
+
+
+def _is_alarms(part: Part) -> bool:
+    return part.key is None and bool(vars(part.cls).get("_JOINS_TRANSACTIONS"))
 
 
 def _advice_for(field: Kind) -> str:

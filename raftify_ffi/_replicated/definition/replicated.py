@@ -29,12 +29,13 @@ from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
 from .atomic_classes import check_atomic_fields, first_atomic_version
+from .direct_calls import wrap_methods
 from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
 from .layout import Layout, Marked, Part, needs_no_arguments, rows
 from .methods import ACTIVATION_VERSION, Command, Method
 from .signature import Signature, analyze_type_of
-from .transactions import transactions_of
+from .transactions import Transactions, transactions_of
 from .upgrades import check_upgrade, lowest_version
 
 T = TypeVar("T")
@@ -437,6 +438,8 @@ class Replicated:
                 setattr(cls, attribute, method.of(cls))
         # Types defined in the enclosing function are only visible there.
         cls.__raftify__ = Declared(name, version, before, activate, atomic_since, enclosing_names(), [], {}, set())
+        if atomic_since is not None:
+            wrap_methods(cls)
         # Applications get their errors now. The library's own classes have none, and are inspected on first use.
         if cls.__module__.startswith("raftify_ffi."):
             return
@@ -462,16 +465,20 @@ class Replicated:
         since = self.__raftify__.atomic_since
         if since is None or self.raft.version < since:
             return function(self, *arguments, **named)
+        if RUNNING.changes is not None and RUNNING.changes.state is self:  # `__init__` or a hook has called it
+            return function(self, *arguments, **named)
 
-        layout = layout_of(type(self))
-        transactions = transactions_of(layout)
-        for signature in layout.commands.values():
+        transactions = self.__raftify_transactions__()
+        for signature in layout_of(type(self)).commands.values():
             if signature.function is function:
                 data = signature.write(arguments, named)
                 return signature.result(transactions.run(signature.where, self, signature.run, data))
 
         where = f"{type(self).__name__}.{function.__name__}"
-        return transactions.run(where, self, lambda state: function(state, *arguments, **named))
+        return transactions.run(where, self, lambda *_: function(self, *arguments, **named), None)
+
+    def __raftify_transactions__(self) -> Transactions:
+        return transactions_of(layout_of(type(self)))
 
     def _finish_loading(self) -> Iterator[None]:
         """Builds `Derived` attributes in short steps, after the whole state has been read. An override must call this

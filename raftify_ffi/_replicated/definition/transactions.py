@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 #: This decides the outcomes of commands. Never change it, nor how rows are counted.
 COMMAND_LIMIT: Final = RowLimit(rows=250_000, size=128 << 20)
-_NO_LIMIT: Final = RowLimit(math.inf, math.inf)
+NO_LIMIT: Final = RowLimit(math.inf, math.inf)
 
 _MISSING: Final[Any] = object()
 _CODEC_ERRORS: Final = (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
@@ -41,12 +41,14 @@ class Transactions:
         #: For each field, the classes whose values need no check.
         self._always_valid = {name: _always_valid_classes(kind) for name, kind in layout.fields.items()}
 
-    def run(self, where: str, state: Any, method: Callable[..., T], *arguments: Any) -> T:
-        """Calls `method(state, *arguments)`. Any exception leaves the state as it was."""
+    def run(
+        self, where: str, state: Any, method: Callable[[Any, Any], T], argument: Any, limit: RowLimit | None = None
+    ) -> T:
+        """Calls `method(state, argument)`. Any exception leaves the state as it was."""
         outer = RUNNING.changes  # a test may call the command of one object from that of another
-        RUNNING.changes = changes = Changes(where, state.__dict__.copy(), COMMAND_LIMIT)
+        RUNNING.changes = changes = Changes(where, state, state.__dict__.copy(), limit or COMMAND_LIMIT)
         try:
-            result = method(state, *arguments)
+            result = method(state, argument)
             self._commit(state, changes)
         except BaseException:
             _undo(state, changes)
@@ -110,15 +112,24 @@ def transactions_of(layout: Layout) -> Transactions:
     return Transactions(layout)
 
 
-def run_in_activation(method: Callable[..., None], state: Any, *arguments: Any) -> None:
-    """Calls a hook, or `upgrade` with the old state. The activation itself checks the fields, and undoes a failure."""
-    RUNNING.changes = changes = Changes(f"{type(state).__name__}.{method.__name__}", {}, _NO_LIMIT)
-    changes.is_migration = bool(arguments)
+def run_unchecked(name: str, state: Any, call: Callable[[], T], *, is_migration: bool) -> T:
+    """Calls `__init__` or an activation's method, and stores the rows that it has changed. The node checks the fields
+    afterwards, and discards or restores the state after a failure.
+    """
+    outer = RUNNING.changes
+    RUNNING.changes = changes = Changes(f"{type(state).__name__}.{name}", state, {}, NO_LIMIT)
+    changes.is_migration = is_migration
     try:
-        method(state, *arguments)
+        result = call()
         changes.commit(attributes_of(state))
     finally:
-        RUNNING.changes = None
+        RUNNING.changes = outer
+    return result
+
+
+def run_in_activation(method: Callable[..., None], state: Any, *arguments: Any) -> None:
+    """Calls a hook, or `upgrade` with the old state."""
+    run_unchecked(method.__name__, state, functools.partial(method, state, *arguments), is_migration=bool(arguments))
 
 
 def _undo(state: Any, changes: Changes) -> None:

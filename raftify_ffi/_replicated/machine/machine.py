@@ -147,6 +147,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """The time of the last command."""
         return round(self._moment.now * 1e6)
 
+    @property
+    def undoes_failed_commands(self) -> bool:
+        return self.interface.is_atomic
+
     def attach(self, host: MachineHost) -> None:
         """Called before the first entry or snapshot."""
         self.node_host = host

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
+from ..definition.atomic_classes import derives_from_kit, has_parts
 from ..definition.interface import Interface
 from ..table.field import TableType
 from ..table.row_log import RowLog, RowUse
@@ -31,6 +32,7 @@ class RowCheck:
             if issubclass(table.cls, Table) and table.has_mutable_rows and not interface.is_atomic
         }
         self.has_tables = bool(self._fields)
+        self._interface = interface
         self.log = RowLog()
         self._runs: Counter[str] = Counter()
         #: The commands that are no longer watched.
@@ -43,7 +45,7 @@ class RowCheck:
             for where in self._tables_with_lost_changes(state):
                 cls, name = self._fields.pop(where)
                 if not is_field_silenced(Check.ROW, cls, name):
-                    findings.append(_finding(command, where, name))
+                    findings.append(_finding(command, where, name, self._interface))
         self.count_run(command)
         return findings
 
@@ -102,11 +104,23 @@ def _changed_data(use: RowUse) -> bytes | None:
     return None if is_unchanged else data
 
 
-def _finding(command: str, where: str, name: str) -> Finding:
+def _finding(command: str, where: str, name: str, interface: Interface) -> Finding:
     problem = f"{command} changed a row of {where} without assigning it again, so the change was not stored"
     advice = (
-        "Declare the class with `atomic=True`, which stores such changes, or with `atomic=Since(…)` in a new version if "
-        f"it is deployed. Otherwise write `self.{name}[key] = row` after the change. If it should not be stored, change "
-        "a copy of the row instead"
+        f"{_atomic_advice(interface)} `self.{name}[key] = row` after the change. If it should not be stored, change a "
+        "copy of the row instead"
     )
     return Finding(Check.ROW, where, problem, advice, f"the declaration of {where}")
+
+
+def _atomic_advice(interface: Interface) -> str:
+    """Returns the start of the advice. It recommends an atomic class only where that is possible."""
+    layout = interface.layout
+    if layout.atomic_since is not None:
+        return f"Such changes are stored once version {layout.atomic_since} is active. Until then, write"
+    if has_parts(layout) or derives_from_kit(layout):
+        return "A Table holds copies of its values. Write"
+    return (
+        "Declare the class with `atomic=True`, which stores such changes, or with `atomic=Since(…)` in a new version if "
+        "it is deployed. Otherwise write"
+    )

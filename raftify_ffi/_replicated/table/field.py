@@ -155,8 +155,10 @@ class TableType:
         changes = RUNNING.changes
         if changes is not None and isinstance(value, TableBackedMapping):
             changes.before_copy(value)
-        # The new table gets copies of these rows. In a migration, they must become objects of the new classes.
-        if changes is not None and (isinstance(value, TableBackedMapping) or changes.is_migration):
+            table = outside_transaction(self.convert, value)
+            changes.after_copy(value, table)
+            return table
+        if changes is not None and changes.is_migration:  # the rows must become objects of the new classes
             return outside_transaction(self.convert, value)
 
         table, entries = self._begin_conversion(value)
@@ -191,11 +193,13 @@ class TableType:
         """Like `convert`, for a field that holds `old`."""
         if not isinstance(old, TableBackedMapping):
             return self.convert(value)
-        table = old
-        if value is old and RUNNING.changes is not None:
+        table, changes = old, RUNNING.changes
+        if value is old and changes is not None:
             return table  # a copy would lose the rows that the transaction holds
         if not (isinstance(value, TableDict) and value.table() is old):  # `|=` assigns the field's own dict
             old.hand_over(table := self.convert(value))
+        if changes is not None:
+            changes.after_replace(old)
         return table
 
     def save(self, value: Any, is_packed: bool) -> Iterator[dict[Any, Any]]:

@@ -134,7 +134,7 @@ class Table(TableBackedMapping[K, V]):
             )
         decode_key, decode = declared.key.decode, declared.decode
         rows = self._data.scan(low, high, reverse)
-        if RUNNING.changes is not None and declared.has_mutable_rows:
+        if RUNNING.changes is not None:
             return self._held_rows(rows)
         if RUNNING.row_log is not None and declared.has_mutable_rows:
             return self._logged_rows(rows)

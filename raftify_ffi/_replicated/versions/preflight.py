@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from ..codec.widening import unchanged
 from ..context import RESERVED_ATTRIBUTE
 from ..definition.carry_over import has_classes
+from ..definition.direct_calls import as_written
 from ..definition.interface import Interface
 from ..definition.methods import Method
 from ..definition.upgrades import carry_over_of, has_upgrade
@@ -31,7 +32,7 @@ class _Assignments(NamedTuple):
 def _assignments(new: Interface) -> _Assignments:
     if not has_upgrade(new.cls):
         return _Assignments(frozenset(), frozenset())
-    tree = syntax_of(new.cls.upgrade)
+    tree = syntax_of(as_written(new.cls.upgrade))
     if not isinstance(tree, ast.FunctionDef) or not (parameters := tree.args.posonlyargs + tree.args.args):
         return _Assignments(frozenset(), new.attributes)
 

@@ -168,7 +168,8 @@ def test_orders_are_stored_and_queried_beside_other_libraries(tmp_path: Path) ->
 def test_atomic_commands_are_compared_with_explicit_assignments(tmp_path: Path) -> None:
     done = run(["run.py", "--atomic"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert done.stdout.count("| at most 1.25 |") == 2, done.stdout
+    assert done.stdout.count("| at most 1.25 |") == 4, done.stdout
+    assert "whole calls on one node" in done.stdout and not any(tmp_path.iterdir())
 
 
 def stress_figures(arguments: list[str], data: Path, **environment: str) -> dict[tuple[str, str], float]:

@@ -4,104 +4,35 @@ from __future__ import annotations
 
 import re
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import pytest
 from msgspec import msgpack
 
-from raftify_ffi import InvalidArgument, Refused, Timed, WrongDirectory
+from raftify_ffi import InvalidArgument, Refused, WrongDirectory
+from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.definition import transactions
 from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import interface_of, signature_of, versions_of
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX
+from raftify_ffi._replicated.definition.replicated import interface_of, versions_of
 from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.snapshot.rows import head_of
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi._replicated.table.changes import RowLimit
+from support.replicated.atomic_bank import (
+    BANK,
+    HOOK,
+    MIGRATION,
+    NOTE,
+    PLAIN,
+    SINCE_2,
+    WITH_DICT,
+    balances,
+    digest_of,
+    pass_time,
+    replica_of,
+    running,
+)
 from support.replicated.releases import Load, edited
 from support.replicated.releases import load as load
-from support.replicated.replica import Replica
-
-BANK = """
-import time
-from decimal import Decimal
-from raftify_ffi import Json, Refused
-
-@dataclass
-class Account:
-    cents: int = 0
-    #account
-
-class Bank(Timed, atomic=True):
-    accounts: Table[str, Account]
-    transfers: int = 0
-    #fields
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.accounts = Table()
-
-    @command
-    def open(self, name: str, account: Account) -> Account:
-        account.cents += 1
-        self.accounts[name] = account
-        return account
-
-    @command
-    def transfer(self, payer: str, payee: str, cents: int) -> None:
-        self.accounts[payer].cents -= cents
-        self.accounts[payee].cents += cents
-        self.transfers += 1
-
-    @command
-    def run(self) -> int:
-        result = 0
-        #run
-        return result
-
-    @command
-    def remind(self, name: str) -> None:
-        self.alarms.set(name, 1.0)
-
-    def on_alarm(self, name: str) -> None:
-        self.transfers += 1
-        self.alarms.set(f"after {name}", 100.0)
-        self.accounts[name].cents += 10
-
-    @query
-    def cents(self, name: str) -> int:
-        self.accounts[name].cents += 1000
-        return self.accounts[name].cents
-    #methods
-"""
-PLAIN = {", atomic=True": ""}
-SINCE_2 = {"atomic=True": "atomic=Since(2), version=2"}
-
-
-def running(code: str) -> dict[str, str]:
-    return {"#run": code.replace("\n", "\n        ")}
-
-
-def replica_of(module: Any) -> Replica:
-    """The accounts "ann" and "bob" have 100 cents each."""
-    replica = Replica(module.Bank, format=7)
-    for name in ("ann", "bob"):
-        replica.call(module.Bank.open, name, module.Account(99))
-    return replica
-
-
-def balances(bank: Any) -> dict[str, int]:
-    return {name: account.cents for name, account in bank.accounts.items()}
-
-
-async def digest_of(replica: Replica) -> object:
-    return (await replica.machine.digest(b"")).parts
-
-
-def pass_time(replica: Replica, at: float) -> None:
-    arguments = signature_of(Timed.pass_time).write((1, at, replica.machine.index), {})
-    replica.apply(INTERNAL_PREFIX + replica.machine.interface.beginning("pass_time") + arguments)
-
 
 # ---- definitions -----------------------------------------------------------------------------------------------------
 
@@ -192,6 +123,8 @@ def test_a_subclass_is_atomic_too(load: Load) -> None:
     [
         ("raise Refused('no')", Refused, "no"),
         ("raise SystemExit(3)", SystemExit, "3"),
+        ("raise KeyboardInterrupt('stop')", KeyboardInterrupt, "stop"),
+        ("raise MemoryError('no memory')", Exception, "memory"),
         ("raise OSError(28, 'disk full')", OSError, "disk full"),
         ("self.accounts['cid'] = 5", TypeError, "a value of Bank.accounts must be a valid"),
         ("self.accounts['bob'].cents = 0.5", TypeError, "Bank.run was undone, because it left an invalid row"),
@@ -275,6 +208,12 @@ def test_a_query_gets_copies_even_beside_a_command(load: Load) -> None:
         module.beside = lambda: msgpack.decode(thread.submit(replica.machine.query, query).result())
         assert replica.call(module.Bank.run) == 100
     assert msgpack.decode(replica.machine.query(query)) == 105
+
+
+def test_a_query_that_a_command_calls_is_part_of_that_command(load: Load) -> None:
+    module = load(BANK, running("self.accounts['ann'].cents += 5\nresult = self.cents('ann')"))
+    replica = replica_of(module)
+    assert replica.call(module.Bank.run) == 1105 == balances(replica.state)["ann"]
 
 
 def test_a_row_that_outlives_its_command_is_a_copy(load: Load) -> None:
@@ -376,6 +315,19 @@ async def test_an_undo_keeps_the_alarms_and_their_order(load: Load) -> None:
     assert await digest_of(replica) == digest
 
 
+def test_a_failure_while_alarms_change_stops_the_node(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = load(BANK, running("self.alarms.set('a', 5.0)\nself.alarms.set_early('b', 1.0)"))
+    replica = replica_of(module)
+
+    def without_memory(*_: object) -> None:
+        raise MemoryError
+
+    monkeypatch.setattr(type(replica.state.alarms), "_schedule", without_memory)
+    with pytest.raises(Exception, match=r"cannot change the alarms of Bank\.run") as raised:
+        replica.call(module.Bank.run)
+    assert is_node_fault(raised.value)
+
+
 def test_a_direct_call_of_on_alarm_is_a_transaction(load: Load) -> None:
     module = load(BANK)
     bank = module.Bank()
@@ -459,9 +411,6 @@ async def test_entries_before_the_activation_keep_their_behaviour(load: Load) ->
         await replica.restart()
 
 
-NOTE = {"atomic=True": "atomic=True, version=2", "#account": "note: Annotated[str, Since(2)] = ''"}
-
-
 async def test_an_unchanged_row_is_not_rewritten_even_if_it_lacks_a_field(load: Load) -> None:
     code = running("for account in self.accounts.values():\n    account.cents += 0")
     replica, new = replica_of(load(BANK, code)), load(BANK, code, NOTE)
@@ -475,16 +424,6 @@ async def test_an_unchanged_row_is_not_rewritten_even_if_it_lacks_a_field(load: 
 
     replica.call(new.Bank.transfer, "ann", "bob", 5)
     assert all(b"note" in data for _, data in replica.state.accounts.entries())
-
-
-HOOK = """
-    @on_activation(2)
-    def add_notes(self) -> None:
-        for name, account in self.accounts.items():
-            account.note = name
-        self.alarms.set("notes", 1.0)
-        self.transfers = LAST
-"""
 
 
 async def test_a_hook_stores_changes_in_place_without_a_limit(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -506,27 +445,6 @@ async def test_a_failed_hook_changes_nothing(load: Load, last: str) -> None:
     assert replica.machine.interface.version == 1 and await digest_of(replica) == digest
 
 
-MIGRATION = """
-@dataclass
-class Wallet:
-    cents: int = 0
-    tier: str = ""
-
-class NewBank(Timed, name="Bank", version=2, before=Bank, atomic=True):
-    wallets: Table[str, Wallet]
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.wallets = Table()
-
-    def upgrade(self, old: Bank) -> None:
-        old.accounts["ann"].cents += 1
-        self.wallets = old.accounts
-        self.wallets["bob"].tier = "gold"
-"""
-WITH_DICT = PLAIN | {"accounts: Table[": "accounts: dict[", "self.accounts = Table()": "self.accounts = {}"}
-
-
 @pytest.mark.parametrize("old", [WITH_DICT, PLAIN, {}])
 async def test_upgrade_stores_changes_in_place(load: Load, old: dict[str, str]) -> None:
     replica, new = replica_of(load(BANK, old)), load(BANK, old, {"#methods": f"\n{MIGRATION}"})
@@ -543,3 +461,14 @@ def test_the_warning_for_a_dropped_change_recommends_an_atomic_class(load: Load)
         replica.call(module.Bank.transfer, "ann", "bob", 5)
         texts = replica.machine.findings.texts()
         assert len(texts) == count and all("`atomic=True`" in text for text in texts)
+
+
+async def test_that_warning_gives_other_advice_where_atomic_is_impossible_or_pending(load: Load) -> None:
+    part = {"#fields": "counters: kit.Counters", "= Table()": "= Table()\n        self.counters = kit.Counters()"}
+    with_part, pending = replica_of(load(BANK, PLAIN, part)), replica_of(load(BANK, PLAIN))
+    await pending.restart(load(BANK, SINCE_2).Bank)
+
+    for replica, advice in ((with_part, "holds copies of its values"), (pending, "once version 2 is active")):
+        replica.call(type(replica.state).transfer, "ann", "bob", 5)
+        (text,) = replica.machine.findings.texts()
+        assert advice in text and "atomic=" not in text

@@ -26,6 +26,7 @@ import msgspec
 from ...codec.additions import ADDED_MEMBERS, marked_fields
 from ...codec.compare import field_names, is_immutable
 from ...codec.defaults import equals_default, is_constant_factory
+from ...definition.direct_calls import as_written
 from ...definition.interface import ALARM_HANDLER
 from ...definition.layout import Layout
 from ...definition.methods import Method
@@ -493,7 +494,7 @@ def _local_names(tree: ast.FunctionDef | ast.Lambda) -> dict[str, str]:
 def _written_special_methods(cls: Any) -> list[tuple[str, Any]]:
     methods = []
     for name in sorted(name for name in dir(cls) if name.startswith("__") and name not in _IGNORED_METHODS):
-        method = inspect.getattr_static(cls, name, None)
+        method = as_written(inspect.getattr_static(cls, name, None))
         # Generated methods have another name, or no file.
         code = method.__code__ if isinstance(method, types.FunctionType) else None
         if code and code.co_name == name and not (dataclasses.is_dataclass(cls) and code.co_filename[:1] == "<"):
