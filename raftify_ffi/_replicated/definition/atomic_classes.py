@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import typing
 from typing import Any, Final
 
@@ -27,6 +28,12 @@ _REPLACEMENTS: Final[dict[type, tuple[str, str]]] = {
     ),
 }
 _AS_A_ROW: Final = "store the value as a row of a Table"
+
+
+def takes_atomic_keyword(bases: tuple[type[Any], ...]) -> bool:
+    """Whether a mixin has a class keyword of the same name. Releases up to 0.7.0 pass that on, so it stays the mixin's."""
+    hooks = [base.__init_subclass__ for base in bases if base is not object]
+    return any(inspect.ismethod(hook) and "atomic" in inspect.signature(hook).parameters for hook in hooks)
 
 
 def first_atomic_version(cls: type[Any], atomic: object) -> int | None:

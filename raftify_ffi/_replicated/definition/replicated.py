@@ -28,7 +28,7 @@ from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attribut
 from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
-from .atomic_classes import check_atomic_fields, first_atomic_version
+from .atomic_classes import check_atomic_fields, first_atomic_version, takes_atomic_keyword
 from .direct_calls import wrap_methods
 from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
@@ -415,6 +415,8 @@ class Replicated:
         atomic: bool | additions.Since | None = None,
         **more: Any,
     ) -> None:
+        if atomic is not None and takes_atomic_keyword(cls.__mro__[cls.__mro__.index(Replicated) + 1 :]):
+            more["atomic"], atomic = atomic, None
         super().__init_subclass__(**more)
         kind = cls.__name__
         if name is not None and (not isinstance(name, str) or not name):

@@ -37,10 +37,7 @@ _HeldRow = tuple[Any, bytes, int]
 class _TableChanges:
     """The changes of one table."""
 
-    #: What the first `clear` has removed. Later writes need no entry in `previous`.
-    cleared: ByteTable | None = None
-    #: Whether the table's field has been assigned another one.
-    is_replaced = False
+    __slots__ = ("cleared", "declared", "held", "is_replaced", "previous", "rows", "table")
 
     def __init__(self, table: TableBackedMapping[Any, Any]) -> None:
         assert table.declared is not None
@@ -51,6 +48,10 @@ class _TableChanges:
         self.held: dict[bytes, _HeldRow] = {}
         #: The first value of each key that has been written, or None if the key was absent.
         self.previous: dict[bytes, bytes | None] = {}
+        #: What the first `clear` has removed. Later writes need no entry in `previous`.
+        self.cleared: ByteTable | None = None
+        #: Whether the table's field has been assigned another one.
+        self.is_replaced = False
 
     def save(self, key: bytes) -> None:
         """Called before a key is deleted."""

@@ -65,3 +65,20 @@ def test_only_an_error_filter_for_its_own_category_makes_a_warning_fail() -> Non
         warnings.simplefilter("error", CheckWarning)
         with pytest.raises(CheckWarning):
             check(Hotel, [(Hotel.cancel, 1)])
+
+
+class Reminders(Timed, atomic=True):
+    fired: int = 0
+
+    @command
+    def remind(self, name: str) -> None:
+        self.alarms.set_early(name, 1.0)
+
+    def on_alarm(self, name: str) -> None:
+        self.fired += 1
+        raise KeyError(name)
+
+
+def test_a_failed_alarm_of_an_atomic_class_is_no_partial_change() -> None:
+    with pytest.warns(CheckWarning, match="KeyError"):
+        check(Reminders, [(Reminders.remind, "ann"), (Reminders.pass_time, 1, 5.0, 2)])

@@ -104,6 +104,12 @@ def test_a_class_statement_that_cannot_be_atomic_is_rejected(load: Load, code: s
         load(BANK + code)
 
 
+def test_a_mixin_keeps_its_own_keyword_of_that_name(load: Load) -> None:
+    mixin = "class Mixin:\n    def __init_subclass__(cls, atomic=False):\n        cls.FLAG = atomic\n"
+    module = load(mixin + "class Notes(Replicated, Mixin, atomic=True):\n    notes: list[str]")
+    assert module.Notes.FLAG is True and not interface_of(module.Notes).is_atomic
+
+
 def test_a_subclass_is_atomic_too(load: Load) -> None:
     module = load(BANK + "class Branch(Bank): ...")
     branch = module.Branch()
