@@ -46,7 +46,7 @@ class _TableChanges:
         #: This keeps its id in use.
         self.table = table
         self.held: dict[bytes, _HeldRow] = {}
-        #: The first value of each key that has been written, or None if the key was absent.
+        #: The first value of each key that has been written or may be, or None if the key was absent.
         self.previous: dict[bytes, bytes | None] = {}
         #: What the first `clear` has removed. Later writes need no entry in `previous`.
         self.cleared: ByteTable | None = None
@@ -54,14 +54,9 @@ class _TableChanges:
         self.is_replaced = False
 
     def save(self, key: bytes) -> None:
-        """Called before a key is deleted."""
+        """Called before a key is written, because the write itself can fail halfway."""
         if self.cleared is None and key not in self.previous:
             self.previous[key] = self.rows.get(key)
-
-    def put(self, key: bytes, data: bytes) -> None:
-        replaced = self.rows.put(key, data)
-        if self.cleared is None and key not in self.previous:
-            self.previous[key] = replaced
 
     def store_rows(self) -> None:
         """Raises `TypeError` for an invalid row."""
@@ -71,12 +66,13 @@ class _TableChanges:
             data = self.declared.encode(value)
             if data != unchanged:
                 self.held[key] = value, data, size
-                self.put(key, data)
+                self.rows.put(key, data)
 
     def move_rows_to(self, copy: _TableChanges) -> None:
         """Makes a copy of the table hold its objects, for the rows that are still the same in both."""
         for key in list(self.held):
             if key not in copy.held and copy.rows.get(key) == self.rows.get(key):
+                copy.save(key)
                 copy.held[key] = self.held.pop(key)
 
     def undo(self) -> None:
@@ -85,7 +81,7 @@ class _TableChanges:
         for key, data in self.previous.items():
             if data is None:
                 self.rows.pop(key)
-            else:
+            elif data != self.rows.get(key):
                 self.rows.put(key, data)
 
 
@@ -132,6 +128,8 @@ class Changes:
         size = len(key) + len(data)
         if declared.has_mutable_rows:
             self._hold_mutable(changes, key, value, declared.encode_decoded(value, data), size)
+            if changes.cleared is None:
+                changes.previous.setdefault(key, data)
         elif declared.row_defaults:  # the row may predate a field
             self._hold_immutable(changes, key, value, declared.encode_decoded(value, data), size)
         else:
@@ -145,8 +143,9 @@ class Changes:
             return  # it is stored at the end, if it has changed
 
         data = changes.declared.encode(value)
+        changes.save(key)
         if held is None or data != held[1]:
-            changes.put(key, data)
+            changes.rows.put(key, data)
 
         self._release(changes, key)
         size = len(key) + len(data)

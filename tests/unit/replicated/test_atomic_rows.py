@@ -9,6 +9,7 @@ import pytest
 from raftify_ffi import Refused
 from raftify_ffi._replicated.definition import transactions
 from raftify_ffi._replicated.table import changes
+from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi._replicated.table.changes import RowLimit
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
@@ -194,3 +195,16 @@ async def test_s53_the_limit_counts_the_same_bytes_after_a_snapshot(
     monkeypatch.setattr(transactions, "COMMAND_LIMIT", RowLimit(2, size - 1))
     with pytest.raises(Refused, match="page through"):
         replica.call(new.Shelf.run)
+
+
+def test_a_write_that_fails_while_it_splits_a_page_is_undone(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = load(SHELF, shelf("for number in range(1000):\n    rows[str(number)] = new"))
+    replica = filled(module)
+
+    def too_deep(*_: object) -> None:
+        raise RecursionError
+
+    monkeypatch.setattr(ByteTable, "_split", too_deep)
+    with pytest.raises(RecursionError):
+        replica.call(module.Shelf.run)
+    assert weights(replica.state) == [{"a": 1, "b": 1}, {"z": 1}]
