@@ -163,6 +163,7 @@ function showCluster() {
   const alive = leader || frame.nodes.find(node => node.state === "running") || frame.nodes[0];
   write($("count"), COUNTS[frame.nodes.length] || frame.nodes.length);
   write($("state"), leadership(leader));
+  write($("timeout"), duration(frame.electionTimeout));
   write($("answered"), frame.answered.toLocaleString("en"));
   write($("lost"), frame.lost.toLocaleString("en"));
   offer($("kill").parentElement, "Kill the leader", leader ? `/nodes/${leader.id}/kill` : "", leader ? `kill -9 ${leader.pid}` : "…", Boolean(leader));

@@ -20,6 +20,7 @@ import pytest
 
 from raftify_ffi.demo._chaos import Chaos
 from raftify_ffi.demo._cluster import Cluster
+from raftify_ffi.demo._node import ELECTION_TIMEOUT_S
 from raftify_ffi.demo._view import View
 from raftify_ffi.demo._web import WebServer
 from raftify_ffi.demo._writer import Writer
@@ -253,6 +254,8 @@ async def use_the_page(browser: Browser, url: str) -> None:
     await browser.call("Page.navigate", url=url)
     leader = "document.querySelector('article.leads h2 span')?.textContent"
     before = await browser.wait_for(leader)
+    timing = await browser.wait_for("document.querySelector('#timing').innerText")
+    assert timing.startswith(f"Election timeout: {ELECTION_TIMEOUT_S * 1000:.0f} ms, shorter than the default.")
     await browser.wait_for("document.querySelector('#text').value = '<b>kept</b>'")
     await browser.wait_for("document.querySelector('#say button').click() === undefined")
     texts = "[...document.querySelectorAll('article .text')].map(text => text.textContent).join()"
@@ -267,15 +270,14 @@ async def use_the_page(browser: Browser, url: str) -> None:
     assert await browser.wait_for("document.querySelector('#lost').textContent") == "0"
     assert await browser.wait_for(texts) == ",".join(["<b>kept</b>"] * 3)
     await browser.wait_for("document.querySelector('article.down .badge')?.textContent === 'Killed'")
-    boxes = (
-        "[...document.querySelectorAll('#legend, article h2, article canvas')].map(one => one.getBoundingClientRect())"
-    )
+    essentials = "#timeout, #legend, article h2, article canvas"
+    boxes = f"[...document.querySelectorAll('{essentials}')].map(one => one.getBoundingClientRect())"
     for width in (390, 800, 1400):
         size = {"width": width, "height": 660, "deviceScaleFactor": 1, "mobile": False}
         await browser.call("Emulation.setDeviceMetricsOverride", **size)
         await browser.wait_for(f"innerWidth === {width} && document.documentElement.scrollWidth <= {width}")
-        # The legend and all three nodes are visible without scrolling.
-        await browser.wait_for(f"{boxes}.every(box => box.top >= 0 && box.bottom <= innerHeight)")
+        # The election timeout, the legend and all three nodes are visible without scrolling.
+        await browser.wait_for(f"{boxes}.every(box => box.height && box.top >= 0 && box.bottom <= innerHeight)")
         # The list has room for nine events, and scrolls to the others.
         style = "getComputedStyle(document.querySelector('#news'))"
         await browser.wait_for(f"parseFloat({style}.height) >= 9 * parseFloat({style}.lineHeight)")
