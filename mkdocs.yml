@@ -5,53 +5,21 @@ site_dir: target/site
 
 # A page that is not listed here is added to the end of its folder's section.
 nav:
-  - Start:
+  - Manual:
       - index.md
-      - tutorial.md
-      - how-it-works.md
-      - choosing.md
-      - guides/raftify-py.md
-      - guides/coming-from.md
-  - Replicate a class:
-      - guides/objects.md
-      - guides/embedding.md
-      - guides/types.md
-      - guides/parts.md
-      - guides/tables.md
-      - guides/versions.md
-      - guides/testing-your-store.md
-  - Bytes, clients and C:
-      - guides/stores.md
-      - guides/clients.md
-      - operations/web-servers.md
-      - guides/c.md
-  - Guarantees:
-      - reference/guarantees.md
-      - reference/performance.md
-      - reference/activation-costs.md
-  - Run in production:
-      - Deploy:
-          - operations/deploy.md
-          - operations/containers.md
-          - operations/custom-image.md
-          - operations/tls.md
-      - Monitor:
-          - operations/monitoring.md
-          - operations/metrics.md
-      - Maintain:
-          - operations/upgrading.md
-          - operations/upgrading-older.md
-          - operations/membership.md
-          - operations/failover.md
-          - operations/memory.md
-          - operations/quota.md
-          - guides/scaling.md
-      - Recover:
-          - operations/troubleshooting.md
-          - operations/recovery.md
-          - operations/continuous-backup.md
-          - operations/verify.md
-  - Built on top:
+      - 1. Is it the right tool?: choosing.md
+      - 2. Install: install.md
+      - 3. Tutorial: tutorial.md
+      - 4. How it works: how-it-works.md
+      - 5. Write a class: classes.md
+      - 6. Put it in an application: applications.md
+      - 7. Test it: testing.md
+      - 8. Change it: versions.md
+      - 9. Bytes and C: bytes-and-c.md
+      - 10. Deploy: deploy.md
+      - 11. Maintain: maintain.md
+      - 12. Guarantees: guarantees.md
+  - Add-ons:
       - Coordinate processes:
           - kit/kit.md
           - kit/locks.md
@@ -75,7 +43,16 @@ nav:
           - integrations/celery.md
           - integrations/apscheduler.md
           - integrations/limits.md
-  - Reference:
+      - Containers and backups:
+          - operations/containers.md
+          - operations/custom-image.md
+          - operations/continuous-backup.md
+      - Migrate:
+          - guides/raftify-py.md
+          - guides/coming-from.md
+  - Look-up pages:
+      - reference/troubleshooting.md
+      - reference/limits.md
       - Python API:
           - reference/api/node.md
           - reference/api/state-machines.md
@@ -92,8 +69,12 @@ nav:
       - reference/settings.md
       - reference/metrics.md
       - reference/quota.md
+      - reference/upgrade-notes.md
+      - reference/call-format.md
+      - reference/performance.md
       - reference/glossary.md
   - Internals:
+      - internals/index.md
       - internals/architecture.md
       - internals/decisions.md
       - internals/rules.md

@@ -57,5 +57,6 @@ def test_the_description_shows_the_tested_program_of_the_readme():
     assert [block.text for block in blocks(DESCRIPTION)] == [tested.text]
 
 
-def test_the_description_names_the_extras():
-    assert [extra for extra in REQUIREMENTS if f"`{extra}`" not in DESCRIPTION.read_text()] == []
+@pytest.mark.parametrize("page", [DESCRIPTION, ROOT / "docs" / "install.md"], ids=lambda path: path.name)
+def test_the_page_names_the_extras(page):
+    assert [extra for extra in REQUIREMENTS if f"`{extra}`" not in page.read_text()] == []

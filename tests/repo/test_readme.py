@@ -37,6 +37,9 @@ KNOWN = {
     "output after the restart",
     "in a node",
     "in a client",
+    "a new command",
+    "a new version",
+    "activate the version",
     "a fourth process",
     "run while the fourth process runs",
 }

@@ -208,15 +208,48 @@ def test_each_step_of_the_tutorial_prints_what_it_shows(workspace: Workspace) ->
         check_console(workspace, "write without node 1")
         with workspace.start("python kv.py 1") as node:
             expect(workspace, node, text_of("output after the restart"))
-            node.interrupt(signal.SIGINT)
-            assert node.wait(TIMEOUT) == 0
+            stop(node)
 
         # A terminal shows each line as it is printed, but a pipe needs a flush.
         added = workspace.adapt("".join(block.text for block in directed("in a node"))) + "sys.stdout.flush()\n"
         program.write_text(program.read_text().replace("\n\nif __name__", wrapped(added, 4) + "\n\nif __name__"))
-        expect(workspace, stack.enter_context(workspace.start("python kv.py 1")), output_of("in a node"))
-        assert run_client(workspace, "in a client") == output_of("in a client")
+        with workspace.start("python kv.py 1") as node:
+            expect(workspace, node, output_of("in a node"))
+            assert run_client(workspace, "in a client") == output_of("in a client")
+            stop(node)
+
+        check_the_unmarked_command_is_refused(workspace)
+        program.write_text(patched(program.read_text(), text_of("a new version")))
+        stack.enter_context(workspace.start("python kv.py 1")).wait_for_line("ProposalTooLarge")
+        for node_id, old in enumerate(nodes[1:], 2):
+            stop(old)
+            stack.enter_context(workspace.start(f"python kv.py {node_id}")).wait_for_line("ProposalTooLarge")
+        check_console(workspace, "activate the version")
         check_adding_a_node(workspace)
+
+
+def stop(node: Process) -> None:
+    node.interrupt(signal.SIGINT)
+    assert node.wait(TIMEOUT) == 0
+
+
+def patched(program: str, diff: str) -> str:
+    for hunk in diff.split("@@\n"):
+        lines = hunk.splitlines(keepends=True)
+        old = "".join(line[1:] for line in lines if not line.startswith("+"))
+        new = "".join(line[1:] for line in lines if not line.startswith("-"))
+        assert program.count(old) == 1, hunk
+        program = program.replace(old, new)
+    return program
+
+
+def check_the_unmarked_command_is_refused(workspace: Workspace) -> None:
+    program = workspace.directory / "kv.py"
+    program.write_text(program.read_text().replace("    @query", text_of("a new command") + "\n    @query"))
+    done = workspace.run("python kv.py 1")
+    assert done.returncode == 1
+    for shown in output_of("a new command").split("..."):
+        assert shown.strip() in done.stderr
 
 
 def check_adding_a_node(workspace: Workspace) -> None:
