@@ -57,6 +57,7 @@ nav:
           - reference/api/node.md
           - reference/api/state-machines.md
           - reference/api/clients.md
+          - reference/api/blocking.md
           - reference/api/config.md
           - reference/api/kit.md
           - reference/api/sqlite.md

@@ -10,8 +10,16 @@ from typing import Any
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.pages import Page
 
-#: The weight of a folder's pages in search results, so that the twelve pages of the manual come first. The default is 1.
-SEARCH_BOOSTS = {"": 3, "guides": 2, "kit": 2, "reference": 0.5, "reference/api": 0.1, "internals": 0.2, "contributing": 0.2}
+#: The weight of a folder's pages in search results, so that the twelve pages come first. The default is 1.
+SEARCH_BOOSTS = {
+    "": 3,
+    "guides": 2,
+    "kit": 2,
+    "reference": 0.5,
+    "reference/api": 0.1,
+    "internals": 0.2,
+    "contributing": 0.2,
+}
 
 
 def listed_pages(section: list[Any]) -> Iterator[tuple[str, list[Any]]]:
