@@ -4,7 +4,7 @@
  *
  *   call.js HOST:PORT[,HOST:PORT...] METHOD [NAME=VALUE ...]
  *
- * It queries the cluster for the available methods. docs/internals/objects-format.md describes the wire format.
+ * It queries the cluster for the available methods. docs/reference/call-format.md describes the wire format.
  */
 import { Client, RaftifyError } from './raftify.js';
 import { decodeResult, encodeCall, formatJson, parseJson } from './values.js';

@@ -1,4 +1,4 @@
-"""The encoding of a command or query, as described in docs/internals/objects-format.md."""
+"""The encoding of a command or query, as described in docs/reference/call-format.md."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ type arguments map[string]any
 // sender is a client's Propose for a command, or its Query for a query.
 type sender func(context.Context, []byte) ([]byte, error)
 
-// call calls a method of version 1 of Accounts. docs/internals/objects-format.md has the format.
+// call calls a method of version 1 of Accounts. docs/reference/call-format.md has the format.
 func call(ctx context.Context, send sender, method string, args arguments) (any, error) {
 	request, err := msgpack.Marshal([]any{"Accounts", 1, method, args})
 	if err != nil {

@@ -14,7 +14,7 @@ from support.locations import ROOT
 from support.running.doc_examples import blocks
 from support.running.source_modules import module_of
 
-GUIDE = ROOT / "docs" / "guides" / "objects.md"
+GUIDE = ROOT / "docs" / "classes.md"
 
 
 @pytest.fixture

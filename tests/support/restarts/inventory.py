@@ -222,7 +222,7 @@ RECIPES = {
 
 SCRIPTS = {
     "objects": Script(
-        Page("docs/guides/objects.md").saved("accounts.py"),
+        Page("docs/classes.md").saved("accounts.py"),
         "python accounts.py",
         "ann has 40, and all have 40\n",
     ),

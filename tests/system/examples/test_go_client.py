@@ -14,7 +14,8 @@ from support.harness import ProcessCluster, Program, script
 from support.infrastructure.example_builds import EXAMPLES, build, go_environment
 from support.locations import PROGRAMS
 from support.plugins.leader_failures import Failure
-from support.running.doc_examples import blocks, blocks_of
+from support.replicated.objects_format import GUIDE
+from support.running.doc_examples import blocks
 from support.running.processes import Process, run_command
 
 pytestmark = [pytest.mark.deep, pytest.mark.xdist_group("go")]
@@ -46,7 +47,7 @@ def test_the_go_test_passes_without_a_data_race(programs: Path, tmp_path: Path, 
 
 
 def accounts_of_the_guide(directory: Path) -> Program:
-    (source,) = [one.text for one in blocks_of("guides", "objects.md") if one.directive == "save accounts.py"]
+    (source,) = [one.text for one in blocks(GUIDE) if one.directive == "save accounts.py"]
     (directory / "accounts.py").write_text(source)
 
     node = (PROGRAMS / "accounts_node.py").read_text()

@@ -1,4 +1,4 @@
-"""The format of calls, answers and states, as docs/internals/objects-format.md describes it to programs in other languages."""
+"""The format of calls, answers and states, as docs/reference/call-format.md and docs/internals/objects-format.md describe it."""
 
 from __future__ import annotations
 

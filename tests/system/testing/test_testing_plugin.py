@@ -13,9 +13,7 @@ from support.locations import ROOT
 from support.running.doc_examples import blocks
 from support.running.processes import run_command
 
-ACCOUNTS = next(
-    block.text for block in blocks(ROOT / "docs" / "guides" / "objects.md") if block.directive == "save accounts.py"
-)
+ACCOUNTS = next(block.text for block in blocks(ROOT / "docs" / "classes.md") if block.directive == "save accounts.py")
 
 #: The start of pytest with the package that this test runs on. A source tree has no entry point by
 #: which pytest finds the plugin.

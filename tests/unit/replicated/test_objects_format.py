@@ -1,4 +1,4 @@
-"""The format of calls, answers and states, as docs/internals/objects-format.md describes it to programs in other languages."""
+"""The format of calls, answers and states, as docs/reference/call-format.md and docs/internals/objects-format.md describe it."""
 
 from __future__ import annotations
 
@@ -21,16 +21,18 @@ from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.snapshot.rows import whole
 from support.harness import one_node
 from support.locations import ROOT
-from support.replicated.objects_format import GUIDE, Count, rows
+from support.replicated.objects_format import Count, rows
 from support.replicated.objects_format import accounts as accounts
 from support.running.doc_examples import blocks
 from support.running.source_modules import module_of
 
 PAGE = ROOT / "docs" / "internals" / "objects-format.md"
+CALL_FORMAT = ROOT / "docs" / "reference" / "call-format.md"
+LIMITS = ROOT / "docs" / "reference" / "limits-classes.md"
 
 
 def test_the_examples_of_the_table_are_what_is_sent() -> None:
-    found = re.findall(r"`([^`]+)` is `([0-9a-f]+)`", PAGE.read_text(encoding="utf-8"))
+    found = re.findall(r"`([^`]+)` is `([0-9a-f]+)`", CALL_FORMAT.read_text(encoding="utf-8"))
     assert len(found) == 9
     names = {**vars(datetime), "Decimal": decimal.Decimal}
     for text, encoded in found:
@@ -54,7 +56,7 @@ async def test_a_call_and_a_state_are_the_bytes_of_the_page(tmp_path: Path, acco
 
 
 async def test_a_call_of_a_part_and_its_fields_are_the_bytes_of_the_page(tmp_path: Path) -> None:
-    (program,) = [block.text for block in blocks(GUIDE.with_name("parts.md")) if block.directive == "save shop.py"]
+    (program,) = [block.text for block in blocks(LIMITS) if block.directive == "save shop.py"]
     shop = module_of(tmp_path / "shop.py", program)
     (vectors,) = [block.text for block in blocks(PAGE) if block.directive == "vectors of parts"]
     call, piece = (bytes.fromhex(part) for part in vectors.split("\n\n"))
