@@ -17,7 +17,9 @@ SOURCE_SUFFIXES = (".py", ".rs", ".h", ".proto", ".toml", ".mk", ".yml")
 OUTSIDE_THE_REPOSITORY = {
     ".partial/",  # a folder of an archive
     "apply_many",  # a rejected design
+    "backups/",  # a folder of a node's directory
     "eraftpb.proto",  # a file of raft-rs
+    "json_valid",  # a function of SQLite
     "object_store",  # a crate
 }
 
