@@ -48,12 +48,6 @@ def tutorial(node: Node) -> int:
     return count
 
 
-def flags(node: Node) -> int:
-    count = int(_call(node, "get", "count") or 0) + 1
-    _call(node, "set", "count", count)
-    return count
-
-
 def hotel(node: Node) -> int:
     return _call(node, "book", "ann")
 

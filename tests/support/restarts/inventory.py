@@ -14,11 +14,11 @@ from .scenario import Increment
 README = Page("README.md")
 TUTORIAL = Page("docs/tutorial.md")
 C_GUIDE = Page("docs/bytes-and-c.md")
-EMBEDDING = Page("docs/guides/embedding.md")
+APPLICATIONS = Page("docs/applications.md")
+EMBEDDING = Page("docs/reference/limits-apps.md")
 KIT = Page("docs/kit/kit.md")
 MEMBERSHIP = Page("docs/maintain.md")
 VERSIONS = Page("docs/versions.md")
-WEB_SERVERS = Page("docs/operations/web-servers.md")
 FASTAPI = Page("examples/fastapi/README.md")
 PROGRAMS = Page("examples/programs/README.md")
 PYTHON = Page("examples/python/README.md")
@@ -27,14 +27,15 @@ SERVE = "raftify_cli serve"
 KV = TUTORIAL.saved("kv.py")
 KV_COMMANDS = TUTORIAL.code("three processes").splitlines()
 KV_WITH_NODE_4 = KV["kv.py"].replace("NODES = {", 'NODES = {4: "127.0.0.1:7004", ')
-SERVICES = for_each_id(EMBEDDING.quote("python service.py 1"))
+SERVICE = KV | APPLICATIONS.saved("service.py")
+SERVICES = for_each_id(APPLICATIONS.quote("python service.py 1"))
 MAIN_COMMANDS = PYTHON.commands("python main.py")
 MAIN_FILES = PYTHON.beside("main.py", "store.py", "web.py", "page.html", "cluster_file.py", "cluster.toml")
 
 
 def _in_place_of_first_service(file: str, command: str, *packages: str) -> Recipe:
-    files = EMBEDDING.saved("flags.py", "service.py", file)
-    return Recipe(files, [command, *SERVICES[1:]], counters.flags, ready="", packages=packages)
+    files = SERVICE | EMBEDDING.saved(file)
+    return Recipe(files, [command, *SERVICES[1:]], counters.tutorial, ready="", packages=packages)
 
 
 def _shard(number: int, first_port: int) -> Recipe:
@@ -96,46 +97,40 @@ RECIPES = {
         ],
     ),
     "embedding-service": Recipe(
-        EMBEDDING.saved("flags.py", "service.py"),
+        SERVICE,
         SERVICES,
-        counters.flags,
+        counters.tutorial,
         ready="ready:",
     ),
     "embedding-join": Recipe(
-        EMBEDDING.saved("flags.py", "service.py", "join.py"),
+        SERVICE | EMBEDDING.saved("join.py"),
         SERVICES,
-        counters.flags,
+        counters.tutorial,
         ready="ready:",
-        joins=[Join("python join.py", ready=EMBEDDING.quote("4 {'dark': True}"))],
-    ),
-    "embedding-fastapi": _in_place_of_first_service(
-        "app.py",
-        EMBEDDING.command("env NODE_ID=1 uvicorn"),
-        "fastapi",
-        "uvicorn",
+        joins=[Join("python join.py", ready=EMBEDDING.quote("4 dark"))],
     ),
     "embedding-flask": _in_place_of_first_service(
-        "web.py",
+        "flask_node.py",
         EMBEDDING.command("env NODE_ID=1 python"),
         "flask",
     ),
     "embedding-gunicorn": _in_place_of_first_service(
-        "web.py",
+        "flask_node.py",
         # Tests that run in parallel would share the control socket.
         EMBEDDING.command("env NODE_ID=1 gunicorn") + " --no-control-socket",
         "flask",
         "gunicorn",
     ),
     "embedding-daemon": Recipe(
-        EMBEDDING.saved("flags.py", "daemon.py"),
+        KV | EMBEDDING.saved("daemon.py"),
         ["python daemon.py"],
-        counters.flags,
+        counters.tutorial,
         ready="",
     ),
     "embedding-notebook": Recipe(
-        EMBEDDING.saved("flags.py") | {"cell.py": EMBEDDING.code("cell")},
+        KV | {"cell.py": EMBEDDING.code("cell")},
         ["python -i cell.py"],
-        counters.flags,
+        counters.tutorial,
         ready=">>>",
     ),
     "versions": Recipe(
@@ -146,8 +141,8 @@ RECIPES = {
     "scaling-shard-0": _shard(0, first_port=7001),
     "scaling-shard-1": _shard(1, first_port=7004),
     "web-servers": Recipe(
-        KV | WEB_SERVERS.saved("server.py"),
-        for_each_id(WEB_SERVERS.quote("python server.py 1")),
+        KV | EMBEDDING.saved("server.py"),
+        for_each_id(EMBEDDING.quote("python server.py 1")),
         counters.tutorial,
         ready="Uvicorn running",
         packages=["fastapi", "uvicorn"],
@@ -237,7 +232,7 @@ SCRIPTS = {
         "[('chair', 4)]\n",
     ),
     "kit": Script(KIT.saved("shop.py"), "python shop.py", "2\n"),
-    "embedding": Script(EMBEDDING.saved("flags.py", "script.py"), "python script.py", "10 True\n"),
+    "embedding": Script(KV | APPLICATIONS.saved("script.py"), "python script.py", "{'theme': 'dark'} True\n"),
     "c": Script(
         C_GUIDE.saved("sum.c"),
         "./sum",

@@ -24,7 +24,8 @@ from support.running.doc_examples import Workspace, blocks_of, three_in, workspa
 from support.running.operator_pages import code_of
 from support.running.processes import Process, run_command
 
-PAGE = blocks_of("operations", "web-servers.md", "custom-image.md")
+IMAGE = blocks_of("operations", "custom-image.md")
+PAGE = blocks_of(".", "applications.md", "reference/limits-apps.md")
 SAVED = {block.directive.removeprefix("save "): block.text for block in PAGE if block.directive.startswith("save ")}
 
 
@@ -39,14 +40,8 @@ def save(workspace: Workspace, *names: str) -> None:
 
 
 def test_every_recipe_is_one_that_these_tests_check() -> None:
-    served = {
-        "serve web.py",
-        "serve wsgi.py",
-        "serve live.py",
-    }  # test_live_page.py runs live.py, and tests/system/deploy pod.py
-    saved = {"web.py", "wsgi.py", "live.py", "server.py", "Dockerfile", "pod.py"}
-    others = {"run pod.py", "probe with Docker"}
-    assert {block.directive for block in PAGE} == served | others | {f"save {name}" for name in saved}
+    # tests/system/deploy runs these, and test_applications_guide.py lists the blocks of the web servers.
+    assert {block.directive for block in IMAGE} == {"save Dockerfile", "save pod.py", "run pod.py", "probe with Docker"}
 
 
 # ---- web servers
