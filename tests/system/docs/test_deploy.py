@@ -24,9 +24,13 @@ from support.running.doc_examples import Workspace, blocks_of, three_in, workspa
 from support.running.operator_pages import code_of
 from support.running.processes import Process, run_command
 
-IMAGE = blocks_of("operations", "custom-image.md")
-PAGE = blocks_of(".", "applications.md", "reference/limits-apps.md")
-SAVED = {block.directive.removeprefix("save "): block.text for block in PAGE if block.directive.startswith("save ")}
+PAGE = blocks_of("operations", "custom-image.md")
+WEB_SERVERS = blocks_of(".", "applications.md", "reference/limits-apps.md")
+SAVED = {
+    block.directive.removeprefix("save "): block.text
+    for block in PAGE + WEB_SERVERS
+    if block.directive.startswith("save ")
+}
 
 
 @pytest.fixture
@@ -41,7 +45,7 @@ def save(workspace: Workspace, *names: str) -> None:
 
 def test_every_recipe_is_one_that_these_tests_check() -> None:
     # tests/system/deploy runs these, and test_applications_guide.py lists the blocks of the web servers.
-    assert {block.directive for block in IMAGE} == {"save Dockerfile", "save pod.py", "run pod.py", "probe with Docker"}
+    assert {block.directive for block in PAGE} == {"save Dockerfile", "save pod.py", "run pod.py", "probe with Docker"}
 
 
 # ---- web servers
@@ -70,7 +74,7 @@ def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
     workspace: Workspace, program: str, package: str, more: str
 ) -> None:
     pytest.importorskip(package)
-    (command,) = [block.text.strip() + more for block in PAGE if block.directive == f"serve {program}"]
+    (command,) = [block.text.strip() + more for block in WEB_SERVERS if block.directive == f"serve {program}"]
     pytest.importorskip(command.split()[0])
     save(workspace, program)
     url = workspace.adapt("http://127.0.0.1:8001/colour/")
