@@ -1,4 +1,4 @@
-"""State machines written as classes, built on the bytes interface (docs/guides/objects.md).
+"""State machines written as classes, built on the bytes interface (docs/classes.md).
 
 docs/internals/architecture.md has the table of this package's layers, and each folder lists its
 modules. Other packages import from `api/` and `formats.py`.

@@ -1,4 +1,4 @@
-"""Test clusters and determinism checks for your state machine (docs/guides/testing-your-store.md).
+"""Test clusters and determinism checks for your state machine (docs/testing.md).
 
 `Cluster` runs several nodes in one process, and can kill them or partition the network. `check` finds commands that
 are not deterministic.

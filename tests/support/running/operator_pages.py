@@ -7,7 +7,7 @@ from support.running.doc_examples import blocks
 
 DEPLOY = blocks(ROOT / "docs" / "deploy.md")
 MAINTAIN = blocks(ROOT / "docs" / "maintain.md")
-LIMITS = blocks(ROOT / "docs" / "reference" / "limits-operate.md")
+LIMITS = blocks(ROOT / "docs" / "reference" / "limits.md")
 
 
 def code_of(directive: str) -> str:

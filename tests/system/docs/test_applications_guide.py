@@ -9,7 +9,7 @@ from support.polling import TIMEOUT
 from support.restarts.recipe import Page
 from support.running.doc_examples import blocks_of, workspace_in
 
-BLOCKS = blocks_of(".", "applications.md", "reference/limits-apps.md")
+BLOCKS = blocks_of(".", "applications.md", "reference/limits.md")
 GUIDE = {block.directive: block.text for block in BLOCKS if block.directive}
 PROGRAMS = ("shop.py", "app.py", "service.py", "join.py", "script.py", "daemon.py")
 EXAMPLE = Page("examples/fastapi/README.md")

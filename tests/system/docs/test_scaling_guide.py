@@ -1,4 +1,4 @@
-"""The programs of "When one cluster is not enough" in docs/reference/limits-operate.md, as written."""
+"""The programs of "When one cluster is not enough" in docs/reference/limits.md, as written."""
 
 from contextlib import ExitStack
 

@@ -21,7 +21,7 @@ from support.running.source_modules import module_of
 # The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
-PAGES = ("docs/bytes-and-c.md", "docs/reference/limits-change.md", "examples/byte-stores.md")
+PAGES = ("docs/bytes-and-c.md", "docs/reference/limits.md", "examples/byte-stores.md")
 GUIDE = [block for page in PAGES for block in blocks(ROOT / page) if block.language == "py"]
 
 

@@ -1,4 +1,4 @@
-"""Alarms of state machines: they ring once, never early, on every node alike (docs/guides/objects.md)."""
+"""Alarms of state machines: they ring once, never early, on every node alike (docs/classes.md)."""
 
 import time
 

@@ -1,6 +1,6 @@
 """The simulated cluster: real state machines and real timekeeping, on a log that is just a counter.
 
-It keeps the promises of docs/reference/guarantees.md and nothing more. Concurrent commands are applied in any order, an
+It keeps the promises of docs/guarantees.md and nothing more. Concurrent commands are applied in any order, an
 abandoned command may be applied much later, results get lost, and a deposed leader finds out late.
 """
 
