@@ -37,10 +37,6 @@ NOT_STATE_ADVICE: Final = (
     "Keep only what is not state, such as a logger, at module level or in a ClassVar"
 )
 _JSON_ADVICE: Final = "raftify_ffi.Json, as in `dict[str, Json]`"
-_MODEL_FIELD_ADVICE: Final = (
-    "Declare the field with a supported type, such as str, and check it in a field_validator. For a URL, return "
-    "`str(TypeAdapter(HttpUrl).validate_python(value))` from it"
-)
 #: What to write instead of the common collections that are not supported.
 _REPLACEMENTS: Final[dict[object, str]] = {
     collections.defaultdict: "Use a dict, with `setdefault` in commands and `get` in queries",
@@ -216,7 +212,7 @@ class _TypeWalk:
             )
         if hasattr(named, "__fields_set__"):
             raise outdated_pydantic(name)
-        advice = _REPLACEMENTS.get(origin, _MODEL_FIELD_ADVICE if is_in_model else NOT_STATE_ADVICE)
+        advice = _REPLACEMENTS.get(origin, _advice_for_model_field(name) if is_in_model else NOT_STATE_ADVICE)
         raise TypeError(
             f"{name} is not supported, because it cannot be serialized and restored unchanged. {advice}. "
             f"Supported types: {SUPPORTED_TYPES}"
@@ -296,6 +292,17 @@ class _TypeWalk:
             if not is_model(cls):
                 raise
             raise TypeError(f"{cls.__name__}.{field.name}: {error}") from None
+
+
+def _advice_for_model_field(type_name: str) -> str:
+    if type_name in ("SecretStr", "SecretBytes"):
+        plain = type_name.removeprefix("Secret").lower()
+        return f"Store a hash of the secret, or declare the field as `{plain} = Field(repr=False, exclude=True)`"
+
+    advice = "Declare the field with a supported type, such as str, and check it in a field_validator"
+    if type_name.endswith(("Url", "Dsn")):
+        return f"{advice}. For a URL, return `str(TypeAdapter(HttpUrl).validate_python(value))` from it"
+    return advice
 
 
 def _member_path(kind: seen.Type) -> str:

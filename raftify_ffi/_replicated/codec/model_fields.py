@@ -12,7 +12,7 @@ import typing
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import date, datetime
-from typing import Annotated, Any, Final, Literal, NamedTuple, Union
+from typing import Annotated, Any, Final, Literal, NamedTuple, Optional, Union
 
 import msgspec
 
@@ -23,11 +23,14 @@ from .since import Since
 OLDEST_PYDANTIC: Final = (2, 9)
 UNIONS: Final = (Union, types.UnionType)
 
+#: Constraints by their names, and two facts that cancel some of them: the field's "default", and `_CASE_OPTIONS`.
 _Limits = dict[str, Any]
 
 _BOUNDS: Final = ("gt", "ge", "lt", "le")
 _LENGTHS: Final = ("min_length", "max_length")
 LIMIT_NAMES: Final = (*_BOUNDS, *_LENGTHS, "multiple_of", "pattern")
+#: pydantic changes the case of a string after it has matched the pattern.
+_CASE_OPTIONS: Final = ("to_lower", "to_upper")
 #: pydantic's names for plain types with a validator, with the part of the validator that msgspec can check.
 _VALIDATED_TYPES: Final[dict[str, tuple[type, _Limits]]] = {
     "EmailStr": (str, {}),
@@ -168,10 +171,20 @@ class FieldTranslator:
 
     def __init__(self, cls: Any, keeps_limits: bool) -> None:
         self._keeps_limits = keeps_limits
-        lengths = {name: cls.model_config.get(f"str_{name}") for name in _LENGTHS}
-        self._string_limits = {name: length for name, length in lengths.items() if length is not None}
+        options = {name: cls.model_config.get(f"str_{name}") for name in (*_LENGTHS, *_CASE_OPTIONS)}
+        self._string_limits = {name: option for name, option in options.items() if option is not None}
         #: The aliases that are being expanded.
         self._aliases: list[Any] = []
+
+    def translate_field(self, field: ModelField) -> Any:
+        """Returns a type that includes the field's default. pydantic does not validate defaults, and models rely on that:
+        `name: str = Field(None, min_length=1)` is a field that a request may omit, but not clear.
+        """
+        default = field.factory() if is_constant_factory(field.factory) else field.default
+        annotation = self.translate(field.annotation, {"default": default})
+        if default is None and not _allows_none(annotation):
+            return Optional[annotation]  # noqa: UP045  (not every annotation supports `|`)
+        return annotation
 
     def translate(self, annotation: Any, limits: _Limits | None = None) -> Any:
         """`limits` are the constraints that apply to the annotation from outside."""
@@ -196,13 +209,16 @@ class FieldTranslator:
             limits = self._string_limits | limits
 
         annotation = with_arguments(annotation, self.translate)
+        default = limits.get("default")
         limits = _expressible(annotation, limits) if self._keeps_limits else {}
+        limits = {name: limit for name, limit in limits.items() if not _violates(default, annotation, {name: limit})}
         return Annotated[annotation, msgspec.Meta(**limits)] if limits else annotation
 
     def _annotated(self, annotation: Any, outer: _Limits) -> Any:
         own = [one for one in annotation.__metadata__ if isinstance(one, msgspec.Meta)]
         limits = _limits_in(annotation.__metadata__) | outer
-        limits = {name: limit for name, limit in limits.items() if all(getattr(one, name) is None for one in own)}
+        overridden = {name for name in limits for one in own if getattr(one, name, None) is not None}
+        limits = {name: limit for name, limit in limits.items() if name not in overridden}
 
         inner = self.translate(annotation.__origin__, limits)
         return _with_metadata(inner, own)
@@ -244,8 +260,32 @@ def _limits_in(metadata: Iterable[Any]) -> _Limits:
     limits: _Limits = {}
     for one in flat_metadata(metadata):
         if type(one).__module__.partition(".")[0] in ("pydantic", "annotated_types"):
-            limits |= {name: limit for name in LIMIT_NAMES if (limit := getattr(one, name, None)) is not None}
+            names = (*LIMIT_NAMES, *_CASE_OPTIONS)
+            limits |= {name: limit for name in names if (limit := getattr(one, name, None)) is not None}
     return limits
+
+
+def _allows_none(annotation: Any) -> bool:
+    origin, inner = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is Annotated:
+        return _allows_none(inner[0])
+    if origin is Literal or origin in UNIONS:
+        return any(map(_allows_none, inner))
+    return any(annotation is one for one in (None, type(None), Json))
+
+
+def _violates(value: Any, annotation: Any, limits: _Limits) -> bool:
+    """Returns whether the value has this type, but is outside the limits."""
+    cls = typing.get_origin(annotation) or annotation
+    return _is_valid(value, cls) and not _is_valid(value, Annotated[cls, msgspec.Meta(**limits)])
+
+
+def _is_valid(value: Any, annotation: Any) -> bool:
+    try:
+        msgspec.convert(value, annotation)
+    except msgspec.ValidationError:
+        return False
+    return True
 
 
 def _is_fixed_tuple(annotation: Any) -> bool:
@@ -260,7 +300,8 @@ def _expressible(annotation: Any, limits: _Limits) -> _Limits:
     if cls is int or cls is float:
         return _number_limits(cls, limits)
     if cls is str:
-        pattern = _portable_pattern(limits.get("pattern"))
+        changes_case = any(map(limits.get, _CASE_OPTIONS))
+        pattern = None if changes_case else _portable_pattern(limits.get("pattern"))
         return lengths if pattern is None else lengths | {"pattern": pattern}
     if cls is datetime:
         return {"tz": limits["tz"]} if "tz" in limits else {}

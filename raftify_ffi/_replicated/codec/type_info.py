@@ -117,8 +117,7 @@ class _ModelExpansion:
         fields = []
         for field in model_fields(cls):
             try:
-                annotation = translator.translate(field.annotation)
-                info = self.info_of(annotation)
+                info = self.info_of(translator.translate_field(field))
                 if cls.model_config.get("use_enum_values"):
                     _reject_enums(info)
             except TypeError as error:

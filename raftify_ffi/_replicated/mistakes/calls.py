@@ -18,7 +18,6 @@ import msgspec
 
 from ..._util.models import is_model
 from ..._util.module_origins import is_application
-from ..codec.model_fields import model_fields
 from ..definition.interface import ALARM_HANDLER, Interface
 from ..definition.replicated import Replicated
 from ..definition.upgrades import has_upgrade
@@ -28,6 +27,14 @@ from .counters import drawn_counter, increased_counters
 from .fallbacks import Arguments, Parameters, Values
 from .findings import Check, Finding
 from .logged_values import LoggedValues
+from .model_calls import (
+    creating_method,
+    keyword_names,
+    omitted_model_factories,
+    validated_names,
+    validators_of_assignment,
+    validators_of_creation,
+)
 from .names import (
     UNKNOWN,
     Attributes,
@@ -375,7 +382,11 @@ class _FunctionReader(ast.NodeVisitor):
             if self._counters and (counter := self._counters.get(ast.unparse(node))) is not None:
                 self._report(node, counter)
 
-    visit_Attribute = visit_Name
+    def visit_Attribute(self, node: ast.Attribute) -> None:
+        self.visit_Name(node)
+        if isinstance(node.ctx, ast.Store):
+            for validator, arguments in validators_of_assignment(node, self._scope):
+                self._follow(validator, node, arguments)
 
     def _follow(self, target: Any, node: ast.expr, arguments: Arguments = _UNKNOWN_ARGUMENTS) -> None:
         if not is_a(target, _FUNCTIONS):
@@ -413,6 +424,11 @@ class _FunctionReader(ast.NodeVisitor):
             self._report(node, source)
         elif is_a(function, type):
             self._visit_construction(function, node, self._arguments_of(node, function))
+        elif (method := creating_method(function)) == "model_validate":
+            self._visit_validation(function.receiver, node, validated_names(node, self._scope))
+        elif method == "model_construct":
+            factories = omitted_model_factories(function.receiver, keyword_names(node, self._scope))
+            self._report_factories(function.receiver, node, factories)
 
     def _arguments_of(self, call: ast.Call, function: Any) -> Arguments:
         arguments = self._values.arguments_of(call, self._scope)
@@ -448,7 +464,18 @@ class _FunctionReader(ast.NodeVisitor):
         for name, passed in (("__init__", arguments), ("__post_init__", arguments.as_fields_of(cls))):
             self._follow(bind(self._search.attributes.of_class(cls, name), cls, Instance(cls)), node, passed)
 
-        for name, factory in _omitted_factories(cls, node):
+        if is_model(cls):
+            self._visit_validation(cls, node, None if node.args else keyword_names(node, self._scope))
+        else:
+            self._report_factories(cls, node, _omitted_factories(cls, node))
+
+    def _visit_validation(self, model: type[Any], node: ast.Call, names: set[str] | None) -> None:
+        self._report_factories(model, node, omitted_model_factories(model, names))
+        for validator, arguments in validators_of_creation(model, names):
+            self._follow(validator, node, arguments)
+
+    def _report_factories(self, cls: type[Any], node: ast.Call, factories: list[tuple[str, Any]]) -> None:
+        for name, factory in factories:
             sources = self._sources_of_factory(factory)
             if sources and not is_field_silenced(Check.CALL, cls, name):
                 self._report(node, sources[0], f"{cls.__name__}.{name}")
@@ -460,7 +487,8 @@ class _FunctionReader(ast.NodeVisitor):
             calls = self._search.follow(factory, is_result_logged=False)
             return [call.source for call in calls if isinstance(call, _Call)]
 
-        inner = _omitted_factories(factory, ast.Call(ast.Name(factory.__name__), [], []))
+        call = ast.Call(ast.Name(factory.__name__), [], [])
+        inner = omitted_model_factories(factory, set()) if is_model(factory) else _omitted_factories(factory, call)
         return [source for _, one in inner for source in self._sources_of_factory(one)]
 
 
@@ -470,11 +498,6 @@ def _has_stars(args: list[ast.expr], keywords: list[ast.keyword]) -> bool:
 
 def _omitted_factories(cls: type[Any], call: ast.Call) -> list[tuple[str, Any]]:
     """Returns the name and the default factory of each field of a record that the call certainly omits."""
-    if is_model(cls):
-        passed = {one.arg for one in call.keywords}
-        omitted = [one for one in model_fields(cls) if passed.isdisjoint([None, *one.keywords])]
-        return [(one.name, one.factory) for one in omitted if callable(one.factory)]
-
     fields: Any
     if dataclasses.is_dataclass(cls):
         fields = dataclasses.fields(cls)

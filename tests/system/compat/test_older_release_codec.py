@@ -23,12 +23,18 @@ def outcomes(variables: dict[str, str], arguments: tuple[str, ...]) -> list[str]
     return result.stdout.splitlines()
 
 
+def with_current_query_error(line: str) -> str:
+    """The error of a query no longer says that it was applied. That of a command is its outcome, and must not change."""
+    _, step, *_ = line.split("\t")
+    return line.replace("was applied, but its", "is a query, and its") if step == "query" else line
+
+
 def compare_releases(*arguments: str) -> Counter[tuple[str, ...]]:
     """Returns how often each step has succeeded and failed."""
     older = outcomes(older_environment(RELEASE), arguments)
     current = outcomes(environment(), arguments)
     for line, expected in zip(current, older, strict=True):
-        assert line == expected
+        assert line == with_current_query_error(expected)
 
     counts = Counter(tuple(line.split("\t")[1:3]) for line in current)
     for step in ("write", "read", "result", "query", "client", "row", "snapshot"):

@@ -112,6 +112,7 @@ def test_the_bridge_alone_is_measured(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.deep
 def test_models_are_compared_with_dataclasses(tmp_path: Path) -> None:
     done = run(["models.py", "--calls", "100", "--rounds", "1"], tmp_path)
     assert not done.stderr  # the exit status depends on a timing

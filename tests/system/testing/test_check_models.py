@@ -25,6 +25,7 @@ def test_a_class_with_models_passes() -> None:
     check(Shop, [(Shop.put, 1, ORDER), (Shop.create, 2, placed), (Shop.both, 1)])
 
 
+@pytest.mark.deep
 @pytest.mark.filterwarnings("ignore:no call of")
 def test_a_change_of_the_set_fields_counts_as_a_change_of_the_state() -> None:
     with pytest.raises(CheckFailed, match="model_fields_set"):

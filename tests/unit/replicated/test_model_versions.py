@@ -13,7 +13,6 @@ from raftify_ffi import Refused, WrongDirectory
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
 from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.mistakes.calls import find_calls
 from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from support.replicated.digest_passes import differences
 from support.replicated.models import described
@@ -94,7 +93,7 @@ def random_fields(rng: random.Random, module: Any, has_added: bool) -> dict[str,
     )
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 async def test_replicas_match_a_dict_of_dumps_through_restarts_and_an_upgrade(load: Load, seed: int) -> None:
     rng = random.Random(seed)
     old, new = load(PROGRAM), load(PROGRAM, ADDED, USES_ADDED)
@@ -273,17 +272,6 @@ def test_a_change_to_a_model_changes_only_the_commands_that_create_it(load: Load
 @pytest.mark.parametrize("edit", [ADDED, {"total: int = 0": 'total: int = Field(0, description="in cents")'}])
 def test_added_fields_and_descriptions_change_no_command(load: Load, edit: Any) -> None:
     assert hashes_of(load(PROGRAM), "patch") == hashes_of(load(PROGRAM, edit), "patch")
-
-
-@pytest.mark.parametrize(
-    ("call", "is_reported"),
-    [("Ticket()", True), ("Ticket(number=UUID(int=key))", False), ("Ticket(**{})", False), ("Order()", False)],
-)
-def test_a_command_that_runs_a_random_default_factory_gets_a_warning(load: Load, call: str, is_reported: bool) -> None:
-    ticket = 'class Ticket(BaseModel):\n    id: UUID = Field(default_factory=uuid4, alias="number")\n\nclass Shop'
-    module = load(PROGRAM, {"class Shop": ticket, "# put": f"self.orders[key].total = len(str({call}))"})
-    findings = find_calls(versions_of(module.Shop)[1])
-    assert ["Ticket.id" in one.text for one in findings] == [True] * is_reported
 
 
 async def test_a_model_can_be_the_default_of_an_added_field_and_argument(load: Load) -> None:

@@ -326,6 +326,46 @@ def test_a_constraint_that_msgspec_cannot_express_rejects_no_valid_value(annotat
     assert replica.call(holder.get).value == value
 
 
+@pytest.mark.parametrize(
+    ("annotation", "default", "text"),
+    [
+        (str, None, "None | str"),
+        (int, Field(None, ge=1), "None | int(ge=1)"),
+        (Line, None, "None | {__unset__?: list[str], count: int(ge=1), item: str}"),
+        (JsonValue, None, "Json"),
+        (str | None, Field(None, min_length=1), "None | str(min_length=1)"),
+        (str, Field("", min_length=1, max_length=5), "str(max_length=5)"),
+        (float | None, Field(0, gt=0, le=1), "None | float(le=1.0)"),
+        (list[PositiveInt], Field(default_factory=list, min_length=1), "list[int(gt=0)]"),
+    ],
+)
+async def test_a_field_can_hold_a_default_that_pydantic_would_reject(annotation: Any, default: Any, text: str) -> None:
+    model = create_model("Model", value=(annotation, default))
+    assert analyze_type(model, is_argument=True).text == f"{{__unset__?: list[str], value: {text}}}"
+
+    holder = holder_of(model)
+    replica = Replica(holder)
+    replica.call(holder.put, model())
+    await replica.restart()
+    stored = replica.call(holder.get)
+    assert (stored, stored.model_fields_set) == (model(), set())
+
+
+@pytest.mark.parametrize(
+    ("annotation", "options"),
+    [
+        (pydantic.constr(pattern="^[A-Z]+$", to_lower=True), {}),
+        (Annotated[str, Field(pattern="^[A-Z]+$")], {"str_to_lower": True}),
+    ],
+)
+def test_a_string_need_not_match_its_pattern_once_its_case_has_changed(annotation: Any, options: Any) -> None:
+    model = with_field(annotation, **options)
+    holder = holder_of(model)
+    replica = Replica(holder)
+    replica.call(holder.put, model(value="EUR"))
+    assert replica.call(holder.get).value == "eur"
+
+
 def test_the_string_lengths_of_a_config_are_constraints() -> None:
     model = create_model("Model", __config__=ConfigDict(str_max_length=2), names=(list[str], ...))
     assert "list[str(max_length=2)]" in analyze_type(model, is_argument=True).text
@@ -378,7 +418,7 @@ def with_field(annotation: Any, **options: Any) -> Any:
         (with_field(Line | Point), r"Model.value: Line \| Point is a union of models.*one optional field for each"),
         (Line | Point, "is a union of models"),
         (with_field(pydantic.HttpUrl), "Model.value: .*Url is not supported.*such as str"),
-        (with_field(pydantic.SecretStr), "Model.value: SecretStr is not supported.*such as str"),
+        (with_field(pydantic.SecretStr), "Model.value: SecretStr is not supported.*str = Field.repr=False"),
         (Page, r"Page is generic.*Page\[int\]"),
         (pydantic.RootModel[int], "is a RootModel"),
         (BaseModel, "name your own model"),

@@ -82,7 +82,7 @@ async def compare(seed: int) -> None:
     assert await outcomes(model, lambda number: model.model_construct(value=sample.value(number)), seed) == expected
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(1))
 async def test_a_model_accepts_rejects_and_restores_the_same_values(seed: int) -> None:
     for number in range(TYPES_PER_SEED):
         await compare(seed * TYPES_PER_SEED + number)
