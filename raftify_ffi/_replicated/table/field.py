@@ -14,6 +14,7 @@ from ..._capacity.ledger import Account
 from ..codec.added_values import find_value, types_within
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import analyze_type, kind_at
+from ..codec.coders import encoder
 from ..codec.compare import field_names
 from ..codec.defaults import is_constant_factory
 from ..codec.records import is_only_data
@@ -34,8 +35,6 @@ V = TypeVar("V")
 #: The limits of a piece of a snapshot.
 PIECE_ENTRIES: Final = 1 << 9
 _PIECE_BYTES: Final = 1 << 18
-
-_encode_unchecked: Final = msgspec.msgpack.Encoder().encode
 
 #: A key, a value and their size in bytes, for a snapshot. None stands for a piece's worth of work without a result.
 Step = tuple[Any, Any, int] | None
@@ -59,6 +58,7 @@ class TableType:
         self.has_objects = any(field_names(cls) is not None for _, cls in self._value.classes)
         self.has_mutable_rows = not self._value.fixed
         self._encode = ResultEncoder(self._value).encode
+        self._encode_unchecked = encoder(models=self._value.models)
         #: Values that were stored in an older class version lack the fields that were added since.
         self.decode = Codec(kind_at(self._value, 0)).read_result
         self._decode = self.decode
@@ -94,7 +94,7 @@ class TableType:
     def encode_decoded(self, value: Any, data: bytes) -> bytes:
         """Like `encode`, for a row that has just been decoded from `data`. The two differ if an older version wrote it."""
         try:
-            if _encode_unchecked(value) == data:
+            if self._encode_unchecked(value) == data:
                 return data
         except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
             pass  # `encode` supports more, such as large ints

@@ -233,6 +233,20 @@ async def test_a_migration_converts_records_to_models(load: Load, edits: Any, al
     assert replica.state.orders[1].labels is not new.Order2.model_fields["labels"].default
 
 
+async def test_a_migration_converts_models_to_dataclasses(load: Load) -> None:
+    edits = {
+        "class Order2(BaseModel):\n    lines: list[Line] = []": "@dataclass\nclass Order2:\n    lines: list[Line]",
+        '= ["new"]': "= field(default_factory=list)",
+    }
+    old, new = load(PROGRAM), load(PROGRAM + MIGRATION, edits)
+    replica = Replica(old.Shop, format=7)
+    replica.call(old.Shop.put, 1, old.Order(lines=[old.Line()], total=3))
+    await upgraded(replica, new.Shop)
+    await replica.upgrade(2)
+
+    assert replica.state.orders[1] == replica.state.rows[1] == new.Order2([new.Line()], 3.0)
+
+
 async def test_replacing_a_dataclass_by_a_model_asks_for_a_migration(load: Load) -> None:
     snapshot = await Replica(load(PROGRAM, AS_DATACLASS).Shop).snapshot()
     with pytest.raises(WrongDirectory, match="`Order` is now a pydantic model; keep the old class"):
