@@ -8,9 +8,9 @@ from typing import Any, Final
 from msgspec import inspect as seen
 
 from ..codec.added_values import types_within
-from ..codec.additions import Since
 from ..codec.annotations import Kind, analyze_type
 from ..codec.json_type import JsonType
+from ..codec.since import Since
 from ..table.typed import Table
 from .layout import Layout
 

@@ -22,6 +22,7 @@ from ..codec.coders import decoder
 from ..codec.compare import is_immutable
 from ..codec.generics import filled, home_of, open_parameters, types_given
 from ..codec.hints import enclosing_names, field_hints, method_hints
+from ..codec.since import Since
 from ..codec.table_types import TableBacked
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
 from ..formats import ORDERED_TABLE_FORMAT
@@ -410,7 +411,7 @@ class Replicated:
         version: int = 1,
         before: type[Any] | None = None,
         activate: str | None = None,
-        atomic: bool | additions.Since | None = None,
+        atomic: bool | Since | None = None,
         **more: Any,
     ) -> None:
         super().__init_subclass__(**more)
