@@ -131,6 +131,8 @@ class Record:
         self._release = release
         #: The last index that this release may have applied before this start.
         self._applied_before = 0
+        #: What `save` writes until this release has read a state. It lacks this run, and its passed comparison.
+        self._before_state: Contents | None = None
 
         if deployments.last is None and contents.runs and not deployments.is_kept:
             deployments.last = contents.runs[-1].shortened(_MAX_RUN_SOURCE_BYTES)
@@ -179,7 +181,7 @@ class Record:
 
     def save(self) -> None:
         """Raises `OSError`."""
-        contents = self._contents
+        contents = self._before_state or self._contents
         if contents.awaits_comparison:
             contents = Contents(
                 awaits_comparison=True,
@@ -231,11 +233,17 @@ class Record:
         return other
 
     def begin_run(self, held_index: int, snapshot_index: int) -> None:
-        """Records that this release applies the log from now on."""
+        """Records that this release applies the log from now on.
+
+        The file says so only after `record_state`, because a release that cannot read the state applies nothing.
+        """
         contents = self._contents
         own_until = held_index if contents.own_until is None else min(contents.own_until, held_index)
         for run in contents.runs:
             run.until = own_until if run.until is None else min(run.until, own_until)
+
+        self._begin_comparison(own_until, snapshot_index)
+        self._before_state = replace(contents, runs=list(contents.runs))
 
         if contents.runs and contents.runs[-1].id == self._release.id:
             self._applied_before = contents.runs.pop().until or 0
@@ -249,7 +257,8 @@ class Record:
         contents.is_restored &= bool(runs)
         contents.runs = [*runs, _run_of(self._release, None)]
 
-        self._begin_comparison(own_until, snapshot_index)
+        if not self.policy.refuses:
+            self.pass_comparison()
 
     def end_run(self, last_index: int) -> None:
         """Records the last index that this release has applied. Otherwise the whole log counts."""
@@ -259,16 +268,18 @@ class Record:
 
     def _begin_comparison(self, own_until: int, snapshot_index: int) -> None:
         contents = self._contents
-        if self.start is Start.EMPTY and own_until > max(snapshot_index, _BOOTSTRAP_INDEX):
-            self.start = Start.ORDINARY  # it only lacks the record, as a recovered directory may
+        if contents.awaits_comparison:
+            return
 
-        if not self.policy.refuses:
-            self.pass_comparison()
-        elif not self.start.is_empty:
-            contents.own_until = own_until
-        elif self.start is Start.EMPTY:
+        has_entries = own_until > max(snapshot_index, _BOOTSTRAP_INDEX)
+        if self.last is None and not has_entries:
             contents.awaits_comparison = True
             contents.began_with_snapshot = snapshot_index > _BOOTSTRAP_INDEX
+            return
+
+        contents.own_until = own_until
+        if self.start is Start.EMPTY:
+            self.start = Start.ORDINARY  # it only lacks the record, as a recovered directory may
 
     @property
     def needs_comparison(self) -> bool:
@@ -333,6 +344,8 @@ class Record:
 
     def record_state(self, version: int) -> None:
         """Records that this release has read a state of this version."""
+        self._before_state = None
+
         deployments = self._deployments
         if self.last is not None and self.last.id != self._release.id:
             self._record_step(self.policy.pair(self.last))

@@ -146,6 +146,42 @@ async def test_a_new_node_compares_itself_with_the_cluster_before_it_applies_any
             assert joiner.status.error is None
 
 
+@pytest.mark.parametrize("first_setting", ["refuse", "report"])
+async def test_the_right_release_starts_on_a_new_node_after_wrong_ones(
+    load: Load, tmp_path: Path, first_setting: str
+) -> None:
+    old = load(PROGRAM)
+    refund = "\n    def refund(self) -> None: self.total = 0"
+    unmarked = load(PROGRAM, {"#more": f"@command{refund}"})
+    marked = load(PROGRAM, SECOND, {"#more": f"@command(since=2){refund}"})
+    peers = dict(enumerate(free_addrs(3), 1))
+
+    def member(node_id: int, module: Any, changed_code: str = "refuse") -> Raft[Any]:
+        settings = {"changed_code": changed_code, "shutdown_snapshot_timeout": 0}
+        config = quick_config(tmp_path, raft_config=QUICK_ELECTIONS, **settings)
+        return Raft.build(node_id, peers[node_id], module.Till(), config, peers=peers)
+
+    async def expect_failure(raft: Raft[Any], text: str) -> None:
+        with pytest.raises(RaftError, match=text):
+            async with raft:
+                await raft.wait()
+
+    async with AsyncExitStack() as stack:
+        with comparisons_delayed():  # so node 3 stops before it has served
+            first = await stack.enter_async_context(member(1, old))
+            await stack.enter_async_context(member(2, old))
+            async with member(3, old):
+                await until(lambda: first.status.leader_id)
+
+        await first.call(old.Till.sell, 10)
+        await expect_failure(member(3, unmarked, first_setting), "`Till.refund` was added")
+        await expect_failure(member(3, load(PROGRAM, FEE)), r"the one on node \d.*`Till.sell` has changed")
+
+        async with member(3, marked) as third:
+            assert (await third.call(marked.Till.sell, 10)).total == 20
+            assert third.status.error is None
+
+
 class RefusedVoters:
     """A cluster in which only node 1 has the right release. The others store its log before they are refused."""
 

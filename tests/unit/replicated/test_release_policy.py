@@ -127,6 +127,24 @@ def test_hashes_that_differ_without_an_edit_refuse_nothing(
         assert outcome(Policy(mine, True), announced(other), 1) == ("..nn." if cause == "environment" else ".....")
 
 
+@pytest.mark.parametrize("refuses", [True, False])
+def test_a_release_that_has_read_no_state_has_applied_nothing(load: Load, tmp_path: Path, refuses: bool) -> None:
+    old = release(load(PROGRAM))
+    new = release(load(PROGRAM, FEE))
+    started(tmp_path, old)
+
+    failed = Record(tmp_path, read_record(tmp_path), new, refuses=refuses, accept_code="")
+    failed.begin_run(10, 0)
+    failed.pass_comparison()
+    failed.save()
+
+    assert started(tmp_path, old, held_index=20, passes=False).release_that_applied(15) is None
+    record = Record(tmp_path, read_record(tmp_path), new, refuses=True, accept_code="")
+    record.begin_run(20, 0)
+    assert record.release_that_applied(10).id == old.id
+    assert record.is_own_entry(10) and not record.is_own_entry(11)
+
+
 def test_members_with_different_environments_can_be_upgraded_one_by_one(
     load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
