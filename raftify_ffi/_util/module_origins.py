@@ -27,7 +27,10 @@ def is_application(module: str, file: str | None, own_packages: Container[str]) 
 
 
 def is_standard(package: str, file: str | None) -> bool:
-    return package in sys.stdlib_module_names and (IS_FROZEN or file is None or file.startswith(_standard_library()))
+    if package not in sys.stdlib_module_names:
+        return False
+    # The code of a module that is compiled into the interpreter has a file name such as "<frozen os>".
+    return IS_FROZEN or file is None or file.startswith((_standard_library(), "<frozen "))
 
 
 def is_installed(package: str, file: str | None) -> bool:

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from raftify_ffi import ApplyError, Overloaded, RaftServiceClient, Refused, Replicated, command, query
+from raftify_ffi import ApplyError, Overloaded, RaftServiceClient, Refused, Replicated, Table, command, query
+from raftify_ffi._apply.exception_places import unexpected_place
 from raftify_ffi._apply.traceback_log import INTERVAL_S, MAX_PER_INTERVAL, MAX_PLACES, TracebackLog
 from raftify_ffi._ffi.logs import NodeLog
 from support.harness import one_node
@@ -124,6 +125,19 @@ def raised_in(file: str, error: Exception) -> Exception:
     with pytest.raises(type(error)) as caught:
         exec(compile("raise error", file, "exec"), {"__name__": "app", "error": error})
     return caught.value
+
+
+def test_the_place_of_a_missing_row_is_not_in_the_standard_library() -> None:
+    class Stock(Replicated):
+        items: Table[str, int]
+
+        def __init__(self) -> None:
+            self.items = Table()
+
+    with pytest.raises(KeyError) as caught:
+        Stock().items.pop("none")  # inherited from a module that is frozen since Python 3.11
+
+    assert unexpected_place(caught.value).location == f"{__file__}:{caught.tb.tb_lineno}"
 
 
 def test_a_place_above_the_rate_is_logged_later_and_the_total_is_limited(caplog: pytest.LogCaptureFixture) -> None:
