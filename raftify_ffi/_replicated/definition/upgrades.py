@@ -57,14 +57,15 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
             )
     if has_upgrade(cls):
         return
+    old_name = f"{before.__module__}.{before.__name__}" if before.__name__ == cls.__name__ else before.__name__
     had = old.described()["fields"]
     missing = carry_over_of(old, new).missing
     for name, text in new.described()["fields"].items():
         if name.partition(".")[0] in missing and had.get(name) != text:
             was_there = f"{had[name]} in" if name in had else "does not exist in"
             raise TypeError(
-                f"{cls.__name__}.{name} is {text}, but {was_there} {before.__name__}; define "
-                f"`def upgrade(self, old: {before.__name__}) -> None:`, and set `self.{name.partition('.')[0]}` in it"
+                f"{cls.__name__}.{name} is {text}, but {was_there} {old_name}; define "
+                f"`def upgrade(self, old: {old_name}) -> None:`, and set `self.{name.partition('.')[0]}` in it"
             )
 
 

@@ -35,8 +35,8 @@ def result_reader(method: Method[Any, Any, Any], active: Signature, version: int
     if (read := _reader(own, active.declared)) is not None:
         return read
     raise refused(
-        f"{own.where} cannot be called while version {version} is active, because {active.where} returns another type; "
-        f"call {active.where} instead",
+        f"{own.where} cannot be called while version {version} is active, because that version returns another type; "
+        f"call {active.where} of the class for version {version} instead",
         version,
     ).of_the_library()
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec import convert, msgpack
 
-from raftify_ffi import RaftError, Refused
+from raftify_ffi import RaftError, Refused, Replicated
 from raftify_ffi._calls.query_calls import question_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
@@ -393,8 +393,18 @@ async def test_each_caller_gets_its_own_classes_on_both_sides_of_a_migration(loa
     assert ask(replica, module.ShopV1.order) == module.OrderV1(module.StateV1.HELD)
 
     module = load(MIGRATION, with_query("Renamed"))
-    with pytest.raises(Refused, match=r"call ShopV1\.order instead"):
+    with pytest.raises(Refused, match=r"call ShopV1\.order of the class for version 1 instead"):
         result_reader(module.Shop.order, signature_of(module.ShopV1.order), 1)
+
+
+def test_the_advice_to_write_upgrade_tells_two_classes_of_one_name_apart() -> None:
+    old = type("Shop", (Replicated,), {"__module__": "shop_v1"})
+    with pytest.raises(
+        TypeError, match=r"does not exist in shop_v1\.Shop; define `def upgrade\(self, old: shop_v1\.Shop\)"
+    ):
+
+        class Shop(Replicated, version=2, before=old):
+            total: int
 
 
 @pytest.mark.parametrize("field", ["is_paid: bool = False", ""], ids=["renamed", "removed"])
