@@ -36,7 +36,7 @@ class OrderChanges(BaseModel):
     note: str | None = Field(default=None, max_length=1000)
 
 
-class Shop(Replicated):
+class Shop(Replicated, atomic=True):
     orders: Table[str, Order]
 
     def __init__(self) -> None:
