@@ -55,6 +55,8 @@ CORRECTIONS = {
         f"format {NEWEST_FORMAT + 1}; this release supports up to {NEWEST_FORMAT}"
     ),
     '["raftify", 8, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
+    # A helper of the tests reads a private attribute.
+    "self.machine.first": "self.machine.bootstrap.entry",
 }
 
 
