@@ -128,10 +128,14 @@ async def test_an_idle_client_follows_the_cluster(tmp_path: Path, count: int, fa
         assert await client.propose(b"a=2") == b"1"
 
 
+@pytest.mark.parametrize("reads_locally", [False, True])
 @pytest.mark.parametrize(("count", "fate"), DEEP_CASES)
-async def test_a_sql_connection_follows_the_cluster(tmp_path: Path, count: int, fate: Fate) -> None:
+async def test_a_sql_connection_follows_the_cluster(
+    tmp_path: Path, count: int, fate: Fate, reads_locally: bool
+) -> None:
     async with machines(tmp_path, stores(tmp_path), count) as cluster:
-        url = url_of([cluster.members[0].addr])
+        addr = cluster.members[0].addr
+        url = f"raftify://{addr}?local={addr}" if reads_locally else url_of([addr])
         connection = await asyncio.to_thread(dbapi.connect, url, check_same_thread=False)
 
         def insert(number: int) -> None:
@@ -147,6 +151,25 @@ async def test_a_sql_connection_follows_the_cluster(tmp_path: Path, count: int, 
 
 
 @pytest.mark.parametrize(("count", "fate"), DEEP_CASES)
+async def test_new_sql_connections_follow_the_cluster_while_an_idle_one_is_open(
+    tmp_path: Path, count: int, fate: Fate
+) -> None:
+    """This is how pools and the Django backend connect."""
+    async with machines(tmp_path, stores(tmp_path), count) as cluster:
+        url = url_of([cluster.members[0].addr])
+        idle = await asyncio.to_thread(dbapi.connect, url, check_same_thread=False)
+
+        def request(number: int) -> None:
+            with closing(dbapi.connect(url)) as connection:
+                assert connection.execute("SELECT ?", (number,)).fetchall() == [(number,)]
+
+        try:
+            await replace_all(cluster, fate, lambda number: asyncio.to_thread(request, number))
+        finally:
+            await asyncio.to_thread(idle.close)
+
+
+@pytest.mark.parametrize(("count", "fate"), DEEP_CASES)
 async def test_running_commands_follow_the_cluster(tmp_path: Path, count: int, fate: Fate) -> None:
     async with (
         machines(tmp_path, shared_state, count) as cluster,
@@ -154,23 +177,29 @@ async def test_running_commands_follow_the_cluster(tmp_path: Path, count: int, f
     ):
         cli, addr = [sys.executable, "-m", "raftify_ffi.cli"], cluster.members[0].addr
         elect = ["elect", "--ttl", "120", addr, "leader", "--", "sh", "-c", "echo elected; exec cat"]
+        lock = ["lock", "--ttl", "120", addr, "door", "--", "sh", "-c", "echo locked; exec cat"]
         with ExitStack() as stack:
+            holder = stack.enter_context(Process([*cli, *lock], tmp_path))
+            watcher = stack.enter_context(Process([*cli, "dict", "watch", addr, "values"], tmp_path))
             worker = stack.enter_context(Process([*cli, "queue", "work", addr, "jobs", "cat"], tmp_path))
             subscriber = stack.enter_context(Process([*cli, "channel", "subscribe", addr, "news"], tmp_path))
             leader = stack.enter_context(Process([*cli, *elect], tmp_path))
             await asyncio.to_thread(leader.wait_for_line, "elected")
+            await asyncio.to_thread(holder.wait_for_line, "locked")
 
             async def check(number: int) -> None:
                 await shared.queue("jobs").put(f"job {number}\n")
                 await asyncio.to_thread(worker.wait_for_line, f"job {number}")
 
-                # The subscriber misses what is published before it has started.
+                # These two miss what happens before they have started.
                 async def has_received() -> bool:
                     await shared.channel("news").publish(f"message {number}")
-                    return f"message {number}" in subscriber.text()
+                    await shared.dict("values").set("key", f"message {number}")
+                    return all(f"message {number}" in reader.text() for reader in (subscriber, watcher))
 
                 await until(has_received)
                 assert leader.is_running() and leader.text().count("elected") == 1
+                assert holder.is_running()
 
             await replace_all(cluster, fate, check)
 
