@@ -5,17 +5,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from support.locations import ROOT
 from support.polling import TIMEOUT
 from support.restarts.recipe import Page
-from support.running.doc_examples import blocks, workspace_in
+from support.running.doc_examples import blocks_in_limits, blocks_of, workspace_in
 
-LIMITS = ROOT / "docs" / "reference" / "limits.md"
-#: The lines of that page between which its sections on applications stand.
-START, END = map(
-    LIMITS.read_text().splitlines().index, ("## More ways to embed a node", "## Limits of the testing tools")
-)
-BLOCKS = blocks(ROOT / "docs" / "applications.md") + [block for block in blocks(LIMITS) if START < block.line < END]
+BLOCKS = blocks_of(".", "applications.md") + blocks_in_limits("More ways to embed a node", "Clients in detail")
 GUIDE = {block.directive: block.text for block in BLOCKS if block.directive}
 PROGRAMS = ("shop.py", "app.py", "service.py", "join.py", "script.py", "daemon.py")
 EXAMPLE = Page("examples/fastapi/README.md")
