@@ -205,7 +205,9 @@ impl GracefulStop {
             && local.is_within_work_timeout(sealed_at)
             && local.now < self.cluster_deadline;
         let is_applying = machine.can_advance && local.now < self.deadline;
-        if (may_wait && !is_committed) || informs_members || is_applying {
+        // The disk may still have commands that a new leader's entries have replaced in memory.
+        let is_writing = !consensus.is_log_durable() && local.now < self.cluster_deadline;
+        if (may_wait && !is_committed) || informs_members || is_applying || is_writing {
             return None;
         }
 
@@ -220,6 +222,10 @@ impl GracefulStop {
         } else if !is_committed {
             let text = format!("no majority has confirmed its log after index {committed}, which ends at {last}");
             Err(Error::not_done(ErrorCode::NoLeader, text))
+        } else if !consensus.is_log_durable() {
+            let text =
+                format!("its disk has stored the log only up to index {} of {last}", consensus.persisted_index());
+            Err(Error::not_done(ErrorCode::Timeout, text))
         } else {
             Ok(())
         };
