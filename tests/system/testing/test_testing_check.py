@@ -20,6 +20,9 @@ from raftify_ffi import Applied, InvalidArgument, Refused, Replicated, command, 
 from raftify_ffi.testing import CheckFailed, call, check
 from support.state_machines.stores import AsyncKeyValue, KeyValue, Rows
 
+# These classes have mistakes on purpose.
+pytestmark = pytest.mark.filterwarnings("ignore::raftify_ffi.testing.CheckWarning")
+
 COUNTED: list[int] = []
 
 

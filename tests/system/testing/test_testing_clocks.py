@@ -10,6 +10,9 @@ import pytest
 from raftify_ffi import Replicated, command
 from raftify_ffi.testing import CheckFailed, check
 
+# These classes have mistakes on purpose.
+pytestmark = pytest.mark.filterwarnings("ignore::raftify_ffi.testing.CheckWarning")
+
 
 class Clocks(Replicated):
     @command
