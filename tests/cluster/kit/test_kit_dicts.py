@@ -10,7 +10,7 @@ from raftify_ffi.kit._dicts.history import Change
 from raftify_ffi.kit._dicts.state import Dicts
 
 
-@pytest.mark.parametrize("seed", [3])
+@pytest.mark.parametrize("seed", [3, 1799032415])
 def test_changes_give_each_change_once_or_say_that_one_has_to_begin_again(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -45,7 +45,11 @@ def test_changes_give_each_change_once_or_say_that_one_has_to_begin_again(
                 read += len(found)
             except Refused as refused:
                 codes.add(refused.code)
-                assert not found and missed[0] not in dicts.changes.values(), "nothing was lost"
+                has_lost_a_change = bool(missed) and missed[0] not in dicts.changes.values()
+                # Nothing is kept of an empty dict, so its readers go by the changes that other dicts have lost.
+                known = {key: data for owner, key, data, number in made if owner == reader and number <= since}
+                may_have_lost_one = not any(known.values()) and since < dicts.gone
+                assert not found and (has_lost_a_change or may_have_lost_one)
                 again += 1
                 since = dicts.contents(reader).version
             readers[reader, pace] = since
