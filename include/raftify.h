@@ -1024,7 +1024,7 @@ extern "C" {
 uint32_t raftify_abi_version(void);
 
 /**
- * Returns the version of the loaded library as a human-readable string, such as "0.7.0".
+ * Returns the version of the loaded library as a human-readable string, such as "0.8.0".
  *
  * Returns: a static, NUL-terminated string; do not free it.
  * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
