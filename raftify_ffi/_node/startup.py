@@ -84,12 +84,18 @@ class Startup:
             raise
 
     async def _abort(self) -> None:
-        """Waits up to `request_timeout` for the node to close, so that a caller that retries finds the directory free."""
+        """Waits a limited time for the node to close, so that a caller that retries finds the directory free."""
+        node = self._node
         self.was_aborted = True
-        if not self._node.ended.is_set():
-            self._shutdown.close_gracefully(0)
-            with contextlib.suppress(asyncio.TimeoutError):  # the disk is slow, and closing continues in the background
-                await self._node.ended.wait(self._node.request_timeout)
+        if node.ended.is_set():
+            return
+
+        self._shutdown.close_gracefully(0)
+        limit = node.request_timeout
+        if node.stop.phase is Phase.FINAL_SNAPSHOT:
+            limit += self._config.shutdown_snapshot_timeout
+        with contextlib.suppress(asyncio.TimeoutError):  # the disk is slow, and closing continues in the background
+            await node.ended.wait(limit)
 
     async def _run(self) -> None:
         self._task_has_run = True

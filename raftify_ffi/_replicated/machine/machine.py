@@ -154,6 +154,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def attach(self, host: MachineHost) -> None:
         """Called before the first entry or snapshot."""
         self.node_host = host
+        if self.has_begun:
+            # An abandoned start has left a state. The log is replayed from its beginning, so it must replace that.
+            self.has_begun = False
+            self.bootstrap = Bootstrap()
 
     def detach(self) -> None:
         """Called when the node has stopped. The state stays readable."""

@@ -1,11 +1,14 @@
 """The final snapshot of a graceful stop (S41). `engine/sim/restarts.rs` tries the orders in which nodes can stop."""
 
 import asyncio
+from typing import Annotated
+from unittest import mock
 
 import pytest
 
-from raftify_ffi import Closed, Config, Raft, Replicated, command
+from raftify_ffi import Closed, Config, Raft, Replicated, Since, command
 from raftify_ffi._node.store_host import StoreHost
+from raftify_ffi._replicated.machine.machine import Machine
 from support.harness.profile import free_addrs
 from support.polling import TIMEOUT, until
 
@@ -37,26 +40,83 @@ async def test_a_node_warns_if_no_majority_has_confirmed_its_last_command(raft_c
     assert "no majority has confirmed its log" in caplog.text
 
 
-async def test_a_start_that_is_cancelled_once_the_node_listens_ends_with_a_final_snapshot(tmp_path, monkeypatch):
+@pytest.fixture
+def build(tmp_path):
+    """Builds the only node of a cluster. Its stop leaves the log to the next start, unless a setting says otherwise."""
     (addr,) = free_addrs(1)
 
-    def build(snapshot_timeout):
-        config = Config(log_dir=str(tmp_path), shutdown_snapshot_timeout=snapshot_timeout, request_timeout=TIMEOUT)
-        return Raft.build(1, addr, Counter(), config, {1: addr})
+    def build(store, **settings):
+        settings = {"shutdown_snapshot_timeout": 0, "request_timeout": TIMEOUT} | settings
+        return Raft.build(1, addr, store, Config(log_dir=str(tmp_path), **settings), {1: addr})
 
-    async with build(snapshot_timeout=0) as raft:
-        await raft.call(Counter.add)
-        index = raft.status.applied_index
+    return build
 
+
+async def cancel_start(raft):
+    """Cancels `run()` between the moment at which the node listens and its return."""
     on_listening = StoreHost.on_listening
-    with monkeypatch.context() as patch:
-        patch.setattr(StoreHost, "on_listening", lambda host: (on_listening(host), starting.cancel()))
-        starting = asyncio.ensure_future(build(snapshot_timeout=TIMEOUT).run())
+    with mock.patch.object(StoreHost, "on_listening", lambda host: (on_listening(host), starting.cancel())):
+        starting = asyncio.ensure_future(raft.run())
         with pytest.raises(asyncio.CancelledError):
             await starting
 
-    async with build(snapshot_timeout=0) as raft:
+
+async def test_a_start_that_is_cancelled_once_the_node_listens_ends_with_a_final_snapshot(build):
+    async with build(Counter()) as raft:
+        await raft.call(Counter.add)
+        index = raft.status.applied_index
+
+    await cancel_start(build(Counter(), shutdown_snapshot_timeout=TIMEOUT))
+
+    async with build(Counter()) as raft:
         assert raft.status.snapshot_index >= index
+
+
+async def test_a_cancelled_start_waits_for_its_final_snapshot_to_free_the_directory(build):
+    snapshot = Machine.snapshot
+
+    async def slow_snapshot(machine):
+        await asyncio.sleep(1.5)
+        return await snapshot(machine)
+
+    async with build(Counter()) as raft:
+        await raft.call(Counter.add)
+
+    with mock.patch.object(Machine, "snapshot", slow_snapshot):
+        await cancel_start(build(Counter(), shutdown_snapshot_timeout=TIMEOUT, request_timeout=1))
+
+    async with build(Counter()) as raft:
+        assert await raft.read(lambda counter: counter.value) == 1
+
+
+async def test_a_node_whose_start_was_cancelled_can_run_again_without_applying_commands_twice(build):
+    async def failing_snapshot(machine):
+        raise OSError("no space left")
+
+    class Newer(Replicated, name="Counter", version=2):
+        value: int = 0
+        extra: Annotated[int, Since(2)] = 0
+
+        @command
+        def add(self) -> None:
+            self.value += 1
+
+        @command(since=2)
+        def add_extra(self) -> None:
+            self.extra += 1
+
+    async with build(Counter()) as raft:
+        await raft.call(Counter.add)
+    async with build(Newer()) as raft:
+        await raft.set_version(2)
+        await raft.call(Newer.add_extra)
+
+    raft = build(Newer(), shutdown_snapshot_timeout=TIMEOUT)
+    with mock.patch.object(Machine, "snapshot", failing_snapshot):
+        await cancel_start(raft)
+
+    async with raft:
+        assert await raft.read(lambda state: (state.value, state.extra)) == (1, 1)
 
 
 def release(version):
