@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import functools
 import inspect
-import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from ..._util.module_origins import is_standard
 from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone, attributes_of
 from .interface import ALARM_HANDLER
 from .methods import ACTIVATION_VERSION
@@ -45,7 +45,7 @@ def _can_wrap(function: Any) -> bool:
     if not inspect.isfunction(function):
         return False
     package = function.__globals__.get("__name__", "").partition(".")[0]
-    is_from_a_library = package == "raftify_ffi" or package in sys.stdlib_module_names
+    is_from_a_library = package == "raftify_ffi" or is_standard(package, function.__globals__.get("__file__"))
     suspends = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
     return not is_from_a_library and not any(check(function) for check in suspends)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import runpy
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,7 +15,7 @@ from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.table.changes import RowLimit
 from support.replicated.atomic_bank import BANK, HOOK, MIGRATION, NOTE, PLAIN, WITH_DICT, balances, running
-from support.replicated.releases import Load, edited
+from support.replicated.releases import IMPORTS, Load, edited
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
 
@@ -47,6 +49,13 @@ class Branch(Bank):
 def test_a_constructor_stores_changes_in_place(load: Load, source: str) -> None:
     branch = Replica(load(source).Branch, format=7).state
     assert (balances(branch), list(branch.alarms.fresh)) == ({"ann": 96, "bob": 55}, ["ann"])
+
+
+def test_a_constructor_stores_changes_in_a_module_with_the_name_of_a_standard_one(tmp_path: Path) -> None:
+    path = tmp_path / "mailbox.py"
+    path.write_text(IMPORTS + edited(BANK, SEEDED))
+    bank = runpy.run_path(str(path), run_name="mailbox")["Bank"]()
+    assert balances(bank) == {"ann": 96, "bob": 55}
 
 
 def test_the_base_of_an_atomic_class_keeps_its_behaviour(load: Load) -> None:
