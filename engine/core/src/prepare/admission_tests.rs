@@ -7,7 +7,7 @@ use crate::clock::Micros;
 use crate::test_cores::{follower, forwarded, forwarding, leader, let_in, lone_leader};
 use crate::types::budget::{Account, Budget};
 use crate::types::error::{Committed, Result};
-use crate::types::machine::{MachineAnswer, MachineRequest};
+use crate::types::machine::{BatchTime, MachineAnswer, MachineRequest};
 use crate::types::request::{Attempt, InSession, Reply, Request, Token, FIRST_INTERNAL_TOKEN};
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
 use crate::{Core, PeerMessage, PREPARE_FORMAT};
@@ -26,6 +26,9 @@ struct Leader {
     command_count: usize,
     /// A batch takes no time if it ends within this many commands.
     free_count: usize,
+    /// If set, the application is busy, and applies its batches in no time once in each such period.
+    busy_period: Option<Micros>,
+    batch_count: usize,
     last_command_index: Option<u64>,
     peak_uncommitted_bytes: u64,
 }
@@ -43,6 +46,8 @@ impl Leader {
             session: 0,
             command_count: 0,
             free_count: 0,
+            busy_period: None,
+            batch_count: 0,
             last_command_index: None,
             peak_uncommitted_bytes: 0,
         };
@@ -57,6 +62,9 @@ impl Leader {
             self.core.begin_turn(now, 1);
             while let Some(&(id, _)) = self.batches.front().filter(|(_, end)| *end <= now) {
                 self.batches.pop_front();
+                if self.busy_period.is_some() {
+                    self.core.note_batch_time(BatchTime::default());
+                }
                 self.core.machine_answer(MachineAnswer::Applied { id, outcomes: Vec::new() });
             }
             self.core.expire();
@@ -71,7 +79,12 @@ impl Leader {
                 self.last_command_index = batch.entries.last().map(|entry| entry.index).or(self.last_command_index);
                 let begin = self.batches.back().map_or(now, |(_, end)| *end);
                 let cost = if self.command_count > self.free_count { COST_US } else { 0 };
-                self.batches.push_back((batch.id, begin + batch.entries.len() as u64 * cost));
+                let end = match self.busy_period {
+                    Some(period) => (now + 1).next_multiple_of(period),
+                    None => begin + batch.entries.len() as u64 * cost,
+                };
+                self.batches.push_back((batch.id, end));
+                self.batch_count += 1;
             }
         }
     }
@@ -140,6 +153,20 @@ fn s39_with_short_round_trips_a_burst_that_turns_costly_after_its_trial_is_not_l
     leader.run_for(SECOND / 10);
     let logged = leader.core.positions().last - before;
     assert!((17..100).contains(&logged), "{logged}");
+}
+
+#[test]
+fn s39_a_burst_waits_only_twice_for_a_busy_application() {
+    let (mut leader, client) = (Leader::new(1), Account::default());
+    leader.busy_period = Some(SECOND / 10);
+    leader.send_plain(&client, 1..2, None);
+    leader.run_for(2 * SECOND);
+
+    leader.batch_count = 0;
+    leader.send_plain(&client, 100..600, Some(5 * SECOND));
+    leader.run_for(2 * SECOND);
+    assert!((100..600).all(|token| leader.index(token).is_some()));
+    assert_eq!(leader.batch_count, 2);
 }
 
 #[test]

@@ -33,6 +33,8 @@ pub(crate) mod round;
 pub(crate) mod routes;
 mod turns;
 mod unlogged;
+#[cfg(test)]
+mod write_lock_tests;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
