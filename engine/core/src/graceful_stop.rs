@@ -14,6 +14,7 @@ use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::peers::table::PeerTable;
+use crate::replication::pending_writes::PendingWrites;
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
 use crate::types::entry_context::Context;
@@ -184,6 +185,7 @@ impl GracefulStop {
         local: &Local,
         consensus: &Consensus,
         peers: &PeerTable,
+        writes: &PendingWrites,
         machine: MachineProgress,
         has_open_commands: bool,
     ) -> Option<(Token, Result<()>)> {
@@ -206,7 +208,7 @@ impl GracefulStop {
             && local.now < self.cluster_deadline;
         let is_applying = machine.can_advance && local.now < self.deadline;
         // The disk may still have commands that a new leader's entries have replaced in memory.
-        let is_writing = !consensus.is_log_durable() && local.now < self.cluster_deadline;
+        let is_writing = writes.is_replacing_entries() && local.now < self.deadline;
         if (may_wait && !is_committed) || informs_members || is_applying || is_writing {
             return None;
         }
@@ -222,7 +224,7 @@ impl GracefulStop {
         } else if !is_committed {
             let text = format!("no majority has confirmed its log after index {committed}, which ends at {last}");
             Err(Error::not_done(ErrorCode::NoLeader, text))
-        } else if !consensus.is_log_durable() {
+        } else if writes.is_replacing_entries() {
             let text =
                 format!("its disk has stored the log only up to index {} of {last}", consensus.persisted_index());
             Err(Error::not_done(ErrorCode::Timeout, text))
@@ -261,8 +263,70 @@ fn is_released(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool 
 
 #[cfg(test)]
 mod tests {
-    use crate::test_cores::{follower, leader_hello, welcome};
+    use raft::eraftpb::{Entry, Message, MessageType};
+
+    use crate::clock::Micros;
+    use crate::test_cores::{command, follower, founders, leader_hello, log, message, options, sent, welcome};
+    use crate::types::cluster::ClusterState;
+    use crate::types::error::{ErrorCode, Result};
     use crate::types::wire::Hello;
+    use crate::{Core, CoreOptions};
+
+    const TIMEOUT: Micros = 20_000_000;
+
+    /// Returns a stopping follower that is writing a new leader's first entry, and the number of that write.
+    fn stopping_during_write(replaces_command: bool) -> (Core, u64) {
+        let append = |term, entry: Entry| Message {
+            index: 9,
+            log_term: 2,
+            entries: vec![Entry { term, index: 10, ..entry }],
+            ..message(MessageType::MsgAppend, 2, term)
+        };
+        let state = log(None, (9, ClusterState::founding(&founders())), 9);
+        let mut core = Core::new(CoreOptions { machine_applied: Some(9), ..options(state) }).unwrap();
+        if replaces_command {
+            let command = command(10);
+            let entry = Entry { data: command.data.to_vec(), context: command.context.to_vec(), ..Entry::default() };
+            core.receive(2, append(3, entry));
+            sent(&mut core);
+        }
+
+        core.receive(2, append(4, Entry::default()));
+        let write = core.poll().writes.last().unwrap().number;
+        core.prepare_stop(1, Some(TIMEOUT));
+        (core, write)
+    }
+
+    fn outcome_at(core: &mut Core, now: Micros) -> Option<Result<()>> {
+        core.begin_turn(now, 1);
+        core.poll().completions.pop().map(|completion| completion.result.map(drop))
+    }
+
+    #[test]
+    fn s41_a_stop_waits_until_the_disk_has_dropped_replaced_commands() {
+        let (mut core, write) = stopping_during_write(true);
+        assert_eq!(outcome_at(&mut core, 0), None);
+        assert_eq!(outcome_at(&mut core, TIMEOUT - 1), None);
+
+        core.written(write);
+        assert_eq!(outcome_at(&mut core, TIMEOUT - 1), Some(Ok(())));
+    }
+
+    #[test]
+    fn s41_a_stop_fails_if_the_disk_keeps_replaced_commands_until_the_deadline() {
+        let (mut core, _) = stopping_during_write(true);
+        let error = outcome_at(&mut core, TIMEOUT).unwrap().unwrap_err();
+        assert_eq!(error.code, ErrorCode::Timeout);
+        assert_eq!(error.message, "its disk has stored the log only up to index 9 of 10");
+    }
+
+    #[test]
+    fn s41_a_write_that_replaces_nothing_neither_delays_nor_fails_a_stop() {
+        for now in [0, TIMEOUT * 3 / 4] {
+            let (mut core, _) = stopping_during_write(false);
+            assert_eq!(outcome_at(&mut core, now), Some(Ok(())));
+        }
+    }
 
     #[test]
     fn s41_a_follower_waits_for_the_first_report_unless_its_leader_sends_none() {

@@ -34,6 +34,7 @@ impl Core {
             Ok(entries) => Arc::new(entries),
             Err(error) => return self.fail(error),
         };
+        let replaces_entries = entries.first().is_some_and(|first| first.index <= self.consensus.log().last());
         if !entries.is_empty() {
             self.note_appended(&entries);
             // S3: the entries must be readable from memory before raft drops them.
@@ -89,7 +90,7 @@ impl Core {
         self.consensus.advance(ready);
         if must_write {
             let entries = (!entries.is_empty()).then_some(entries);
-            let after = AfterWrite { ready: Some(number), messages: after_write, installed };
+            let after = AfterWrite { ready: Some(number), messages: after_write, installed, replaces_entries };
             self.writes.write_ready(&self.local, &mut self.out, hard_state, entries, after);
         } else if known_bugs::on(Bug::ReadyWithoutWriteDoesNotWait) {
             self.out.messages.extend(after_write);

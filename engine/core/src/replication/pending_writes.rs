@@ -23,6 +23,8 @@ pub(crate) struct AfterWrite {
     pub messages: Vec<Outbound>,
     /// The received snapshot with which this write replaces the log and the state.
     pub installed: Option<Arc<SnapshotMeta>>,
+    /// Whether this write replaces entries of the log with those of a newer leader.
+    pub replaces_entries: bool,
 }
 
 /// A write in flight.
@@ -93,6 +95,11 @@ impl PendingWrites {
 
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
+    }
+
+    /// Whether the disk may still have entries that the log in memory has replaced.
+    pub fn is_replacing_entries(&self) -> bool {
+        self.in_flight.iter().any(|write| write.after.replaces_entries || write.after.installed.is_some())
     }
 
     pub fn syncs(&self) -> u64 {
