@@ -9,12 +9,14 @@ use crate::clock::Micros;
 /// The window after idle time.
 const MIN_WINDOW: f64 = 16.0;
 /// How much each command widens it that was just in flight and applied.
-const GROWTH: f64 = 3.0;
+const GROWTH: f64 = 2.0;
+/// The first of those count twice, which saves a small burst a round trip without doubling a large window.
+const STEEP_COUNT: f64 = 64.0;
 /// What a trial may take beyond twice its estimate, for cold caches and scheduling.
 const TRIAL_TOLERANCE: Work = 20_000.0;
 
 pub(super) fn window_after(applied_count: f64) -> f64 {
-    MIN_WINDOW + GROWTH * applied_count
+    MIN_WINDOW + GROWTH * (applied_count + applied_count.min(STEEP_COUNT))
 }
 
 pub(super) fn is_as_expected(estimated: Work, measured: Work) -> bool {

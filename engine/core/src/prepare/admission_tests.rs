@@ -156,6 +156,22 @@ fn s39_with_short_round_trips_a_burst_that_turns_costly_after_its_trial_is_not_l
 }
 
 #[test]
+fn s39_with_short_round_trips_a_small_burst_takes_few_batches() {
+    for (count, batch_count) in [(16, 1), (90, 2), (400, 3), (1000, 4)] {
+        let (mut leader, client) = (Leader::new(1), Account::default());
+        leader.free_count = usize::MAX;
+        leader.send_plain(&client, 1..2, None);
+        leader.run_for(2 * SECOND);
+
+        leader.batch_count = 0;
+        leader.send_plain(&client, 100..100 + count, Some(5 * SECOND));
+        leader.run_for(2 * SECOND);
+        assert!((100..100 + count).all(|token| leader.index(token).is_some()));
+        assert_eq!(leader.batch_count, batch_count, "{count} commands");
+    }
+}
+
+#[test]
 fn s39_a_burst_waits_only_twice_for_a_busy_application() {
     let (mut leader, client) = (Leader::new(1), Account::default());
     leader.busy_period = Some(SECOND / 10);
