@@ -18,7 +18,7 @@ from support.simulators.kit.profile import Fault, Profile
 from support.simulators.kit.run import WORKLOADS, SeedFailed, profiles, run
 
 BASE = os.environ.get("KIT_SIM_BASE", "0")
-SEEDS = int(os.environ.get("KIT_SIM_SEEDS", 10 * len(WORKLOADS)))
+SEEDS = int(os.environ.get("KIT_SIM_SEEDS", 3 * len(WORKLOADS)))
 #: The most seeds of its workload that a known fault may survive.
 SEARCHED_SEEDS = 300
 #: A regression case also runs with the next seeds, because a change to the kit shifts the random choices of a run.

@@ -181,7 +181,7 @@ async def test_an_old_snapshot_that_cannot_be_removed_is_reported_and_retried(tm
         await wait_for_recovery(raft)
 
 
-@pytest.mark.parametrize("ending", ["success", "stop"])
+@pytest.mark.parametrize("ending", ["success", pytest.param("stop", marks=pytest.mark.deep)])
 async def test_a_snapshot_that_never_reaches_a_member_is_reported(tmp_path: Path, ending: str) -> None:
     async with LoopCluster(KeyValue, tmp_path, trailing_entries=0) as cluster:
         leader = cluster.leader

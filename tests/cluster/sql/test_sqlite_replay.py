@@ -66,7 +66,7 @@ def check_serial_order(runs: list[Run], path: Path) -> None:
         assert rows_of(path) == list(model.iterdump())
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.deep)])
 async def test_transactions_stay_strictly_serializable_while_leaders_change(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, failure: Failure
 ) -> None:

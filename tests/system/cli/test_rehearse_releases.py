@@ -58,7 +58,10 @@ async def test_a_forgotten_version_is_blamed_on_the_new_release(load: Load, tmp_
     assert done.returncode == 1 and "`Counter.reset` was added" in done.stderr
 
 
-@pytest.mark.parametrize(("first", "snapshot_timeout", "exit_code"), [(0, 20, 0), (0, 0, 1), (1, 0, 0)])
+@pytest.mark.parametrize(
+    ("first", "snapshot_timeout", "exit_code"),
+    [(0, 20, 0), pytest.param(0, 0, 1, marks=pytest.mark.deep), pytest.param(1, 0, 0, marks=pytest.mark.deep)],
+)
 async def test_a_release_may_lack_the_versions_that_a_node_would_not_replay(
     load: Load, tmp_path: Path, first: int, snapshot_timeout: int, exit_code: int
 ) -> None:

@@ -27,7 +27,7 @@ def run_shell(workspace: Workspace, commands: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize("way", ["tls init", "openssl"])
+@pytest.mark.parametrize("way", ["tls init", pytest.param("openssl", marks=pytest.mark.deep)])
 def test_three_nodes_with_certificates_serve_the_cli_and_a_client(tmp_path: Path, way: str) -> None:
     workspace = workspace_in(tmp_path)
     certificates, program = local("make certificates"), workspace.adapt(local("save node.py"))

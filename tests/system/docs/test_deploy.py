@@ -92,7 +92,9 @@ def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
     assert "Traceback" not in server.text()
 
 
-@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM], ids=lambda stop: stop.name)
+@pytest.mark.parametrize(
+    "stop", [pytest.param(signal.SIGINT, marks=pytest.mark.deep), signal.SIGTERM], ids=lambda stop: stop.name
+)
 def test_a_web_server_beside_the_node_answers_to_the_end(workspace: Workspace, stop: signal.Signals) -> None:
     for package in ("fastapi", "uvicorn"):
         pytest.importorskip(package)

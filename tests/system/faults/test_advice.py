@@ -179,7 +179,14 @@ async def test_a_query_whose_temporary_files_do_not_fit(tmp_path, small_disks, f
         await until_accepted(data.add)
 
 
-@pytest.mark.parametrize("advice", ["delete data", "enlarge", "free space"])
+@pytest.mark.parametrize(
+    "advice",
+    [
+        "delete data",
+        pytest.param("enlarge", marks=pytest.mark.deep),
+        pytest.param("free space", marks=pytest.mark.deep),
+    ],
+)
 @pytest.mark.parametrize("kind", [Rows, Keys])
 async def test_a_short_disk(tmp_path, small_disks, kind, advice, filler):
     disk = small_disks(64)

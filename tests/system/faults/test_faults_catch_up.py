@@ -98,7 +98,7 @@ async def test_a_snapshot_of_200_mib_reaches_a_member_that_was_away(tmp_path: Pa
         assert cluster.history.count(DONE) > 150
 
 
-@pytest.mark.parametrize("by", ["entries", "bytes"])
+@pytest.mark.parametrize("by", ["entries", pytest.param("bytes", marks=pytest.mark.deep)])
 async def test_the_log_stays_short_under_a_steady_load(tmp_path: Path, by: str, log_engine: str) -> None:
     """Nobody asks for a snapshot, and still the disk does not fill."""
     settings: dict[str, Any] = (

@@ -57,7 +57,7 @@ async def test_a_directory_that_cannot_be_written_is_named(small_disk: Path) -> 
         assert await raft.read(lambda s: s.data, timeout=30) == {"a": "1"}
 
 
-@pytest.mark.parametrize("removed_first", [True, False])
+@pytest.mark.parametrize("removed_first", [pytest.param(True, marks=pytest.mark.deep), False])
 async def test_a_wiped_node_is_refused_and_the_cluster_goes_on(tmp_path: Path, removed_first: bool) -> None:
     async with cluster_of(tmp_path) as cluster:
         leader = await cluster.leader()

@@ -110,6 +110,7 @@ def project(tmp_path):
     return Project(tmp_path)
 
 
+@pytest.mark.deep
 def test_setup_uses_the_certificates_and_the_token_in_a_configuration_file(project, tmp_path):
     client_cert = tmp_path / "client.pem"
     project.authority.issue_cert("client").private_key_and_cert_chain_pem.write_to_path(client_cert)

@@ -28,7 +28,7 @@ from support.sql.plain_sqlite import PlainSqlite, bundled_version_environment
 
 TABLES = ("users", "orders", "items")
 Statement = tuple[str, list[Any]]
-SEEDS = range(2)
+SEEDS = [0, pytest.param(1, marks=pytest.mark.deep)]
 STEPS = 120
 #: A large transaction spans several entries of this size.
 MAX_PROPOSAL_SIZE = 64 << 10
