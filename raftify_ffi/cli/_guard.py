@@ -1,4 +1,4 @@
-"""Runs a program as its parent, and kills all that it has started once `raftify_cli` hangs up or dies.
+"""Runs a program as its parent, and kills it with its steps once `raftify_cli` hangs up or dies.
 
     python -I -S _guard.py DESCRIPTOR PROGRAM [ARGUMENT]...
 
@@ -35,16 +35,25 @@ _Process = namedtuple("_Process", "pid parent group session is_zombie")
 
 
 class ProcessTree:
-    """The processes that a program has started.
+    """A program and its steps: the processes that it has started, except daemons.
 
     A process joins a session only by being started in it. So each session with one of these processes belongs to the program.
+    A daemon has left both those sessions and its parent.
     """
 
-    def __init__(self, program: int, guard: int | None = None) -> None:
+    def __init__(self, program: int) -> None:
         self._program = program
         self._sessions = {program}
         self._scanned_at = time.monotonic()
-        self._guards = set() if guard is None else {guard}
+        self._guard: int | None = None
+        self._daemon_sessions: set[int] = set()
+
+    def prepare_to_stop(self, guard: int) -> None:
+        """Call this before a signal can end any parent. The guard's later orphans then count as steps, not as daemons."""
+        self.scan()  # without `_adopt_orphans`, a session can be found only while its leader has its parent
+        if self._guard is None:
+            self._guard = guard
+            self._daemon_sessions = {one.session for one in _all_processes() if one.parent == guard} - self._sessions
 
     def scan(self) -> list[_Process]:
         """Returns the processes, and notes their sessions."""
@@ -63,7 +72,8 @@ class ProcessTree:
         return list(found.values())
 
     def _is_related(self, process: _Process, found: dict[int, _Process]) -> bool:
-        return process.parent in found or process.parent in self._guards or process.session in self._sessions
+        is_orphaned_step = process.parent == self._guard and process.session not in self._daemon_sessions
+        return process.parent in found or process.session in self._sessions or is_orphaned_step
 
     def kill(self) -> None:
         """Kills the processes, and waits for them to end. It only reports a process that another user owns."""
@@ -146,7 +156,7 @@ class _Guard:
         self._connection = connection
         self._cli = cli
         self._program = program
-        self._tree = ProcessTree(program, os.getpid())
+        self._tree = ProcessTree(program)
         self._exit_signals: set[int] = set()
 
     def run(self) -> int:
@@ -160,7 +170,7 @@ class _Guard:
                 self._kill()
                 return 128 + signal.SIGKILL
 
-        # After a normal exit, any remaining process may be a daemon. After an interruption, it is an unfinished step.
+        # After a normal exit, any remaining process may be meant to keep running. After an interruption, it is unfinished.
         if code < 0 or (code > 0 and self._exit_signals):
             self._stop_steps()
         return code if code >= 0 else 128 - code
@@ -189,7 +199,7 @@ class _Guard:
         for number in numbers:
             if number in EXIT_SIGNALS:
                 self._exit_signals.add(number)
-                self._tree.scan()  # as in `_kill`
+                self._tree.prepare_to_stop(os.getpid())
             self._signal_group(number)
         return bool(numbers)
 
@@ -199,7 +209,7 @@ class _Guard:
             os.killpg(self._program, number)
 
     def _kill(self) -> None:
-        self._tree.scan()  # without `_adopt_orphans`, a session can be found only while its leader has its parent
+        self._tree.prepare_to_stop(os.getpid())
         self._signal_group(signal.SIGKILL)
         self._tree.kill()
         reap_children()

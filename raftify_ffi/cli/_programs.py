@@ -1,6 +1,6 @@
 """The child programs that commands run while they hold a lock, leadership or a job.
 
-Such a program never outlives its reason. It is killed with all that it has started if the caller is
+Such a program never outlives its reason. It is killed with its steps if the caller is
 cancelled, and also if `raftify_cli` itself is killed (`_guard.py`).
 """
 

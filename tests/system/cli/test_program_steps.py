@@ -24,8 +24,12 @@ if "group" in kind:
     os.setpgid(0, 0)
 if "session" in kind:
     os.setsid()
-if "orphan" in kind and os.fork():
-    sys.exit()
+if "orphan" in kind:
+    parent = os.getpid()
+    if os.fork():
+        sys.exit()
+    while os.getppid() == parent:
+        time.sleep(0.01)
 def clean_up(*_):
     open(kind + ".cleaned", "w")
     sys.exit()
@@ -35,7 +39,9 @@ open(kind + ".started", "w")
 while os.path.exists("run"):
     time.sleep(0.05)
 """
-KINDS = ["plain", "group", "session", "group-orphan", *(["session-orphan"] if sys.platform == "linux" else [])]
+KINDS = ["plain", "group", "session", "group-orphan"]
+#: It has left both the script's session and its parent, as `ssh-agent` or a database server does.
+DAEMON = "session-orphan"
 
 pytestmark = pytest.mark.xdist_group("kit_cli_signals")
 
@@ -78,7 +84,7 @@ def script(kit_node, tmp_path: Path) -> Iterator[Script]:
 def test_a_lost_lock_kills_every_step_of_its_script_and_no_other(script: Script) -> None:
     with (
         Process([sys.executable, "step.py", "unrelated"], script.directory) as unrelated,
-        script.start("lock", KINDS) as holder,
+        script.start("lock", [*KINDS, DAEMON]) as holder,
         kit.connect_blocking(script.addr) as shared,
     ):
         holder.wait_for_line("started")
@@ -86,7 +92,7 @@ def test_a_lost_lock_kills_every_step_of_its_script_and_no_other(script: Script)
         shared.break_lock(script.name)
         holder.wait_for_line("sh was killed")
 
-        assert script.running([*KINDS, "unrelated"]) == ["unrelated"]
+        assert script.running([*KINDS, DAEMON, "unrelated"]) == [DAEMON, "unrelated"]
         assert holder.wait(TIMEOUT) == 1
         unrelated.kill()
 
@@ -106,12 +112,29 @@ def test_the_steps_are_killed_when_only_the_guard_is(script: Script) -> None:
 
 
 def test_the_steps_of_an_interrupted_script_clean_up_before_the_lock_is_released(script: Script) -> None:
-    with script.start("lock", KINDS) as holder:
+    with script.start("lock", [*KINDS, DAEMON]) as holder:
         holder.wait_for_line("started")
         holder.interrupt(signal.SIGTERM)
         assert holder.wait(TIMEOUT) == 128 + signal.SIGTERM
-        assert script.running() == []
+        assert script.running([*KINDS, DAEMON]) == [DAEMON]
         assert {path.stem for path in script.directory.glob("*.cleaned")} == set(KINDS)
+
+
+def test_a_script_that_is_killed_leaves_only_its_daemon_running(script: Script) -> None:
+    kinds = ["plain", "group", "group-orphan", DAEMON]
+    with script.start("lock", kinds, then="kill -9 $$") as holder:
+        assert holder.wait(TIMEOUT) == 128 + signal.SIGKILL
+        assert script.running(kinds) == [DAEMON]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets the guard adopt orphans")
+def test_a_step_that_an_interrupted_script_starts_last_is_not_taken_for_a_daemon(script: Script) -> None:
+    step = f'"{sys.executable}" -S step.py session & until [ -e session.started ]; do sleep 0.05; done'
+    with script.start("lock", [], then=f"trap '{step}; exit 3' TERM; echo waits; sleep 1000 & wait") as holder:
+        holder.wait_for_line("waits")
+        holder.interrupt(signal.SIGTERM)
+        assert holder.wait(TIMEOUT) == 3
+        assert script.running(["session"]) == []
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only /proc lists the ignored signals")
@@ -146,9 +169,10 @@ def test_a_killed_job_takes_its_steps_with_it_but_not_an_earlier_jobs_daemon(scr
 
 
 def test_the_daemons_of_a_script_that_succeeds_keep_running(script: Script) -> None:
-    with script.start("lock", KINDS, then="exit 0") as holder:
+    kinds = [*KINDS, DAEMON]
+    with script.start("lock", kinds, then="exit 0") as holder:
         assert holder.wait(TIMEOUT) == 0
-        assert script.running() == KINDS
+        assert script.running(kinds) == kinds
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="macOS has no sigtimedwait")
