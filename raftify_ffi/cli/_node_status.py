@@ -31,7 +31,9 @@ class NodeStatus(Status):
 
     @classmethod
     def from_raw(cls, raw: dict[str, Any]) -> NodeStatus:
-        return msgspec.convert({**raw, "raw": raw}, cls, str_keys=True)
+        # A node of 0.7.0 does not say whether its overload lasts, so any counts.
+        defaults = {"sustained_overload": raw.get("overloaded", False)}
+        return msgspec.convert({**defaults, **raw, "raw": raw}, cls, str_keys=True)
 
     @property
     def members(self) -> list[int]:

@@ -13,13 +13,18 @@ def test_the_alert_fires_for_lasting_overload_but_not_for_a_spike(tmp_path: Path
     skips.need("promtool")
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     (rules,) = re.findall(r"save alerts.yml -->\n```yaml\n(.*?)```", page, re.DOTALL)
-    values = {"lasting": "0 1 1 1 1", "spike": "0 1 0 0 0"}
-    expected = [{"exp_labels": {"job": "lasting"}}]
+    values = {
+        'raftify_sustained_overload{job="lasting"}': "0 1 1 1 1",
+        'raftify_sustained_overload{job="spike"}': "0 1 0 0 0",
+        'raftify_sustained_overload{job="short deadlines"}': "0 0 0 0 0",
+        'raftify_overloaded{job="short deadlines"}': "0 1 1 1 1",
+        'raftify_sustained_overload{job="mixed releases",node_id="1"}': "0 0 0 0 0",
+        'raftify_overloaded{job="mixed releases",node_id="2"}': "0 1 1 1 1",
+    }
+    expected = [{"exp_labels": {"job": job}} for job in ("lasting", "mixed releases")]
     case = {
         "interval": "1m",
-        "input_series": [
-            {"series": f'raftify_sustained_overload{{job="{job}"}}', "values": values[job]} for job in values
-        ],
+        "input_series": [{"series": series, "values": samples} for series, samples in values.items()],
         "alert_rule_test": [{"eval_time": "3m", "alertname": "Overloaded", "exp_alerts": expected}],
     }
     (tmp_path / "alerts.yml").write_text(rules)

@@ -20,6 +20,22 @@ def test_the_table_shows_the_release_of_every_member(capsys: pytest.CaptureFixtu
     assert [(row[0], row[-1]) for row in rows] == [("1", "0.3.0"), ("2", "older"), ("3", "0.2.0")]
 
 
+@pytest.mark.parametrize(
+    ("fields", "is_healthy"),
+    [
+        ({"overloaded": True, "sustained_overload": True}, False),
+        ({"overloaded": True, "sustained_overload": False}, True),
+        ({"overloaded": True}, False),
+        ({"overloaded": False}, True),
+    ],
+)
+def test_any_overload_is_unhealthy_on_a_node_that_cannot_tell_whether_it_lasts(
+    fields: dict[str, bool], is_healthy: bool
+) -> None:
+    healthy, why = View({"n:1": status_of(1, **fields), "n:2": status_of(2), "n:3": status_of(3)}).judge()
+    assert (healthy, "overloaded" not in why) == (is_healthy, is_healthy)
+
+
 def test_the_unknown_fields_and_roles_of_a_newer_release_are_passed_on(capsys: pytest.CaptureFixture[str]) -> None:
     peers = {"1": {"addr": "n:1", "connected": True, "zone": "a"}}
     newer = status_of(4, role="witness", peers=peers, zone="b", disk={"state": "ok", "room": 1, "inodes": 2})
