@@ -78,7 +78,8 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     if _render.wants_json(output):
         _render.print_json({"healthy": healthy, "reason": why, "advice": advice})
     elif healthy:
-        _render.console().print(_render.styled("; ".join([f"healthy: {why}", *advice]), style="green"))
+        line = _render.styled("; ".join([f"healthy: {why}", *advice]), style="green")
+        _render.console().print(line, soft_wrap=True)  # scripts read one line
     if not healthy:
         raise CliError("; ".join([f"unhealthy: {why}", *advice]), ExitCode.UNHEALTHY)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 from pathlib import Path
@@ -13,7 +14,8 @@ from raftify_ffi._apply.exception_places import unexpected_place
 from raftify_ffi._apply.traceback_log import INTERVAL_S, MAX_PER_INTERVAL, MAX_PLACES, TracebackLog
 from raftify_ffi._ffi.logs import NodeLog
 from support.harness import one_node
-from support.polling import until
+from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
 
 
 class Shop(Replicated):
@@ -119,6 +121,19 @@ async def test_the_status_names_each_place_that_is_not_silenced_but_no_data(
     assert status.store_notice.count("KeyError") == len(tracebacks(caplog)) == 2
     assert "secret" not in status.store_notice
     assert "`# raftify: ignore[exception]`" in caplog.text
+
+
+async def test_health_passes_and_prints_one_line_however_long_the_notice_is(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Shop()) as raft:
+        for method in (Shop.redeem, Shop.discount):
+            await fail(raft.call(method, "unknown"))
+        await until(lambda: "a query raised" in (raft.status.store_notice or ""))
+        arguments = ("health", raft.status.addr, "--output=table", f"--timeout={TIMEOUT}")
+        done = await asyncio.to_thread(raftify_cli, tmp_path, *arguments)
+
+        (line,) = done.stdout.splitlines()
+        assert done.returncode == 0
+        assert line.startswith("healthy: ") and line.endswith(f"; {raft.status.store_notice}")
 
 
 def raised_in(file: str, error: Exception) -> Exception:
