@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+from collections import Counter
 from collections.abc import Callable, Container, Iterator
 from typing import Any, Final, NamedTuple
 
@@ -19,12 +20,13 @@ from .names import (
     wrapped_by,
 )
 from .outputs import durations_in, global_written_by, is_client_of_library, is_logging, is_method_of_state
-from .syntax import children_of, nodes_in, variable_name
+from .syntax import children_of, name_bound_by, nodes_in, variable_name
 
 #: How many levels of the application's own functions a value is followed through on its way to a log.
 _MAX_HELPER_DEPTH: Final = 4
 #: What these methods assign to `self` is their result, as in a stopwatch.
 _TIMER_METHODS: Final = ("__init__", "__enter__", "__exit__")
+_FILLING_METHODS: Final = ("append", "extend", "update")
 
 
 class _Reading(NamedTuple):
@@ -102,12 +104,14 @@ class LoggedValues:
 
         # Each round adds what feeds only the nodes that were found so far.
         statements = [node for node in nodes if isinstance(node, (ast.If, ast.Assign, ast.AnnAssign, ast.AugAssign))]
+        fillings = _fillings(tree, nodes, is_wrapper=wrapped is not None) if logged else {}
         while True:
-            used = _variables_in_use(nodes, logged)
+            used = _variables_in_use(nodes, logged.union(fillings.values()))
             unused_timers = [one for one in timers if not one.optional_vars or _is_unused(one.optional_vars, used)]
             logged.update(one.context_expr for one in unused_timers)
 
             found = [node for node in statements if node not in logged and _serves_only_logging(node, logged, used)]
+            found += [node for node, container in fillings.items() if node not in logged and container.id not in used]
             if not logged or not found:
                 return _Reading(tree, logged, used)
             for node in found:
@@ -248,6 +252,28 @@ def _variables_in_use(nodes: list[ast.AST], logged: set[ast.AST]) -> set[str]:
         elif isinstance(node, (ast.Global, ast.Nonlocal)):
             used.update(node.names)
     return used
+
+
+def _fillings(tree: ast.FunctionDef | ast.Lambda, nodes: list[ast.AST], *, is_wrapper: bool) -> dict[Any, ast.Name]:
+    """Returns the statements that add to a dict or list which the function has created, each with that variable."""
+    created: list[str] = []
+    fillings: dict[Any, ast.Name] = {}
+    for node in nodes:
+        match node:
+            case ast.Assign(targets=[ast.Name(id=name)], value=ast.Dict() | ast.List()):
+                created.append(name)
+            case ast.Assign(targets=[ast.Subscript(value=ast.Name() as container)]):
+                fillings[node] = container
+            case ast.Expr(value=ast.Call(func=ast.Attribute(value=ast.Name() as container, attr=method))):
+                if method in _FILLING_METHODS:
+                    fillings[node] = container
+
+    if tree.args.kwarg and not is_wrapper:  # a wrapper passes its keywords on
+        created.append(tree.args.kwarg.arg)
+
+    # A variable that is bound twice may refer to an object in the state.
+    bindings = Counter(map(name_bound_by, nodes))
+    return {node: one for node, one in fillings.items() if one.id in created and bindings[one.id] == 1}
 
 
 def _serves_only_logging(node: Any, logged: set[ast.AST], used: set[str]) -> bool:

@@ -18,7 +18,7 @@ from ..versions.sources import source_of
 from .findings import Check, Finding
 from .names import Attributes, Instance, Scope, class_of, is_a
 from .silencing import is_line_silenced
-from .syntax import children_of, nodes_in
+from .syntax import children_of, name_bound_by, nodes_in
 
 _CHANGING_METHODS: Final = {
     *("add", "append", "extend", "insert", "setdefault", "update"),
@@ -66,7 +66,7 @@ class _QueryReader(ast.NodeVisitor):
 
         #: The variables that refer to an object in the state. One that is bound twice may refer to a copy.
         self._stored_names = {[*tree.args.posonlyargs, *tree.args.args][0].arg}
-        self._binding_counts = Counter(name for node in nodes_in(tree) if (name := _name_bound_by(node)))
+        self._binding_counts = Counter(name for node in nodes_in(tree) if (name := name_bound_by(node)))
         self._writes: list[ast.expr] = []
 
     def read(self) -> list[ast.expr]:
@@ -125,7 +125,7 @@ class _QueryReader(ast.NodeVisitor):
 
     def _bind(self, target: ast.expr, value: Any) -> None:
         self._scope.assign(target, value)
-        self._stored_names.update(name for node in ast.walk(target) if (name := _name_bound_by(node)))
+        self._stored_names.update(name for node in ast.walk(target) if (name := name_bound_by(node)))
 
     def visit_Attribute(self, node: ast.Attribute) -> None:
         if not isinstance(node.ctx, ast.Load) and self._is_stored(node):
@@ -146,9 +146,3 @@ class _QueryReader(ast.NodeVisitor):
         ):
             self._writes.append(node)
         self.generic_visit(node)
-
-
-def _name_bound_by(node: ast.AST) -> str | None:
-    if isinstance(node, ast.arg):
-        return node.arg
-    return node.id if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store) else None

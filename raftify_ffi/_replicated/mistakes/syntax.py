@@ -42,3 +42,9 @@ def variable_name(node: ast.AST) -> str:
         case ast.Attribute(value=ast.Name(id="self"), attr=name):
             return f"self.{name}"
     return ""
+
+
+def name_bound_by(node: ast.AST) -> str | None:
+    if isinstance(node, ast.arg):
+        return node.arg
+    return node.id if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store) else None

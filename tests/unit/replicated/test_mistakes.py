@@ -253,6 +253,16 @@ def note(text, *values, **fields):
         return
     line = f"{text} {values}"
     log.info(line, extra=fields)
+def note_fields(**fields):
+    fields["at"] = time.time()
+    log.info("%s", fields)
+def stamped(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        kwargs["value"] = time.time()
+        log.info("%s", kwargs)
+        return function(*args, **kwargs)
+    return wrapper
 class Stopwatch:
     def __init__(self):
         self.start = time.monotonic()
@@ -272,6 +282,9 @@ class Jobs(Replicated):
     def _finish(self, value, start):
         self.value = value
         note("took", time.time() - start)
+    @stamped
+    def _stamp(self, value):
+        self.value = value
     def _since(self, start):
         return time.time() - start
     def _keep(self, value):
@@ -346,6 +359,14 @@ def test_a_missing_argument_is_followed_through_calls(load: Load, body: str, cou
         ("start = time.time()\nif time.time() - start > 1:\n    self._note(key)", 0),
         ("start = time.time()\nseconds = self._since(start)\nnote('took', seconds)", 0),
         ("watch = Stopwatch()\nnote('took', time.monotonic() - watch.start)", 0),
+        ("note_fields(key=key)", 0),
+        ("line = {'at': time.time()}\nline.update(key=key)\nlog.info(line)", 0),
+        ("words = [key]\nwords.append(time.ctime())\nprint(*words)", 0),
+        ("line = {}\nline['at'] = time.time()\nlog.info(line)\nself.value = line['at']", 1),
+        ("line = self.value = {}\nline['at'] = time.time()\nlog.info(line)", 1),
+        ("line = {}\nline = self.value\nline['at'] = time.time()\nlog.info(line)", 1),
+        ("words = []\nwords.append(self._keep(time.time()))\nprint(words)", 1),
+        ("self._stamp()", 1),
         ("self.value = Stopwatch().start", 1),
         ("self._finish(time.time(), 1)", 1),
         ("self._finish(start=1, value=time.time())", 1),
