@@ -42,6 +42,8 @@ def places(where: str, value: Any, deep: int = 0, skip: Container[tuple[type, st
     """
     if deep > _MAX_DEPTH:
         yield where, "…"
+    elif type(value) in _SCALAR_TYPES:  # most values are, and the tests below are slow
+        yield where, repr(value)
     elif isinstance(value, Replicated):
         for name, one in sorted(value.__dict__.items()):
             if name != RESERVED_ATTRIBUTE and (type(value), name) not in skip:
