@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import inspect
 import random
 import re
 import sys
@@ -774,6 +775,15 @@ def definitions_in(program: str) -> str:
     return "".join(kept)
 
 
+def has_undefined_annotation(cls: type) -> bool:
+    """Since Python 3.14, that no longer fails the class's definition."""
+    try:
+        inspect.get_annotations(cls)
+    except NameError:
+        return True
+    return False
+
+
 def test_the_examples_and_the_manual_get_no_warning(load: Load) -> None:
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     texts = [block.text for page in pages for block in blocks(page) if block.language in ("py", "python")]
@@ -786,6 +796,7 @@ def test_the_examples_and_the_manual_get_no_warning(load: Load) -> None:
             classes += [one for one in vars(module).values() if getattr(one, "__module__", "") == module.__name__]
 
     stores = [one for one in classes if isinstance(one, type) and issubclass(one, Replicated)]
+    stores = [store for store in stores if not has_undefined_annotation(store)]
     assert len(stores) >= 15
     assert [warning for store in stores for warning in calls_in(store)] == []
 
