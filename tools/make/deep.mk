@@ -17,7 +17,7 @@ deep-newest: ## deep: the gate's Python tests on the newest Python
 	@$(MAKE) py-test TEST_ENV=newest
 
 deep-oldest: $(OPTIMISED) ## deep: the gate's Python tests on the oldest Python, with the lowest dependency versions
-	@RAFTIFY_NEWEST_PYDANTIC=$(OPTIMISED_BIN)/python $(MAKE) py-test TEST_ENV=lowest
+	@RAFTIFY_TEST_NEWEST_PYDANTIC=$(OPTIMISED_BIN)/python $(MAKE) py-test TEST_ENV=lowest
 
 # The deep tests in these paths belong to other parts. `deep-slow` runs all the rest.
 KIT_SIMULATOR := tests/cluster/kit/test_kit_simulator.py

@@ -21,7 +21,7 @@ from support.running.cli_runner import run_line
 
 
 def test_nodes_with_the_oldest_and_the_newest_pydantic_agree(tmp_path: Path) -> None:
-    newest_python = os.environ.get("RAFTIFY_NEWEST_PYDANTIC")
+    newest_python = os.environ.get("RAFTIFY_TEST_NEWEST_PYDANTIC")
     if not newest_python:
         not_applicable("make deep-oldest has both versions of pydantic")
     assert "{}.{}.0".format(*OLDEST_PYDANTIC) == pydantic.VERSION

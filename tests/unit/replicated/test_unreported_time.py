@@ -41,6 +41,7 @@ class Replica:
         self.unreported = UnreportedTime(self.machine, load_measurements(self.directory))
         self.unreported.notice_reports()
         self.scope: CancelScope | None = None
+        self.is_stopped = False
 
         member: Any = self
         clock = AlarmClock(member, member, self.machine, TaskReports(), self.unreported, self.catch_up)
@@ -58,7 +59,7 @@ class Replica:
             world.notify()
 
     def is_finished(self) -> bool:
-        return False
+        return self.is_stopped
 
     @asynccontextmanager
     async def leadership(self) -> AsyncIterator[int]:
@@ -162,6 +163,7 @@ class World:
 
     async def stop(self, replica: Replica) -> None:
         self.failures += [repr(task.exception()) for task in replica.tasks if task.done()]
+        replica.is_stopped = True  # on Python 3.10, a simultaneous loss of leadership hides the cancellation
         await cancel_all(replica.tasks)
 
 
