@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import inspect
 import random
 import re
 import sys
@@ -778,9 +777,9 @@ def definitions_in(program: str) -> str:
 def has_undefined_annotation(cls: type) -> bool:
     """Since Python 3.14, that no longer fails the class's definition."""
     try:
-        inspect.get_annotations(cls)
-    except NameError:
-        return True
+        versions_of(cls)
+    except TypeError as error:
+        return isinstance(error.__context__, NameError)
     return False
 
 
