@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import enum
 import functools
+import inspect
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice, repeat
@@ -130,6 +131,8 @@ def _application_fields(cls: Any) -> tuple[str, ...]:
     names = [name for name, kind in layout.fields.items() if not kind.fixed and name not in layout.tables]
     names += layout.parts
 
-    bases = [base for base in cls.__mro__ if issubclass(base, Replicated) and base is not Replicated]
-    of_library = [layout_of(base).attributes for base in bases if base.__module__.partition(".")[0] == _LIBRARY]
-    return tuple(name for name in names if not any(name in attributes for attributes in of_library))
+    # A base class may have no layout yet, and computing one would block the event loop.
+    of_library = [
+        inspect.get_annotations(base) for base in cls.__mro__ if base.__module__.partition(".")[0] == _LIBRARY
+    ]
+    return tuple(name for name in names if not any(name in annotations for annotations in of_library))

@@ -694,6 +694,23 @@ def test_a_larger_state_has_no_more_objects_tracked(load: Load) -> None:
     assert 1_000 < count < 12_000
 
 
+def test_the_search_for_shared_objects_skips_the_kits_fields_and_analyses_no_class(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Jobs(kit.Queues):
+        notes: list[str]
+
+        def __init__(self) -> None:
+            super().__init__()
+            self.notes = []
+
+    state = Replica(Jobs).state
+    monkeypatch.setattr(kit.Queues.__raftify__, "layouts", [])
+
+    assert [place.path for place, _ in objects_in_state(state)] == ["Jobs.notes"]
+    assert not kit.Queues.__raftify__.layouts
+
+
 async def test_a_comment_on_a_field_silences_its_warning(load: Load) -> None:
     comments = {"#waiting": "# raftify: ignore[shared]", "#rows": "# raftify: ignore[row]"}
     replica = depot(load, "self.waiting.append(self.parcels[1])\nself.rows[1].weight += 1", comments)
