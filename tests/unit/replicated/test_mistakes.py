@@ -705,7 +705,7 @@ def test_the_search_for_shared_objects_skips_the_kits_fields_and_analyses_no_cla
             self.notes = []
 
     state = Replica(Jobs).state
-    monkeypatch.setattr(kit.Queues.__raftify__, "layouts", [])
+    monkeypatch.setattr(kit.Queues, "__raftify__", kit.Queues.__raftify__._replace(layouts=[]))
 
     assert [place.path for place, _ in objects_in_state(state)] == ["Jobs.notes"]
     assert not kit.Queues.__raftify__.layouts
