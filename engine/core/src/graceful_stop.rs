@@ -14,7 +14,6 @@ use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::replication::pending_writes::PendingWrites;
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
 use crate::types::entry_context::Context;
@@ -179,15 +178,16 @@ impl GracefulStop {
     }
 
     /// Takes the next steps, and returns the answer to the request once it is known. `has_open_commands` says
-    /// that a leader has commands of this node that are neither committed nor rejected.
+    /// that a leader has commands of this node that are neither committed nor rejected. `is_replacing_entries` says
+    /// that the disk may still have commands that a new leader's entries have replaced in memory.
     pub fn advance(
         &mut self,
         local: &Local,
         consensus: &Consensus,
         peers: &PeerTable,
-        writes: &PendingWrites,
         machine: MachineProgress,
         has_open_commands: bool,
+        is_replacing_entries: bool,
     ) -> Option<(Token, Result<()>)> {
         self.token?;
         let may_wait = self.may_wait_for_cluster(local, consensus, peers);
@@ -207,8 +207,7 @@ impl GracefulStop {
             && local.is_within_work_timeout(sealed_at)
             && local.now < self.cluster_deadline;
         let is_applying = machine.can_advance && local.now < self.deadline;
-        // The disk may still have commands that a new leader's entries have replaced in memory.
-        let is_writing = writes.is_replacing_entries() && local.now < self.deadline;
+        let is_writing = is_replacing_entries && local.now < self.deadline;
         if (may_wait && !is_committed) || informs_members || is_applying || is_writing {
             return None;
         }
@@ -224,7 +223,7 @@ impl GracefulStop {
         } else if !is_committed {
             let text = format!("no majority has confirmed its log after index {committed}, which ends at {last}");
             Err(Error::not_done(ErrorCode::NoLeader, text))
-        } else if writes.is_replacing_entries() {
+        } else if is_replacing_entries {
             let text =
                 format!("its disk has stored the log only up to index {} of {last}", consensus.persisted_index());
             Err(Error::not_done(ErrorCode::Timeout, text))

@@ -56,7 +56,8 @@ impl Core {
         }
         let machine = self.machine_progress();
         let has_open_commands = !self.is_sealed() && self.requests.has_open_commands(self.consensus.commit_index());
-        let Core { shutdown, local, consensus, peers, writes, transfers, .. } = self;
+        let is_replacing_entries = self.writes.is_replacing_entries();
+        let Core { shutdown, local, consensus, peers, transfers, .. } = self;
         let Some(stop) = shutdown.graceful_stop_mut() else { return };
 
         let hands_over = consensus.is_leader() && majority_stays(local, consensus, peers, false);
@@ -64,7 +65,8 @@ impl Core {
             transfers.before_close(local, consensus, peers, false);
         }
 
-        if let Some((token, result)) = stop.advance(local, consensus, peers, writes, machine, has_open_commands) {
+        let answer = stop.advance(local, consensus, peers, machine, has_open_commands, is_replacing_entries);
+        if let Some((token, result)) = answer {
             self.prepare.return_held(&mut self.requests);
             self.deliver_held_answers();
             self.requests.end_calls_from(0, &stopping_error(self.local.id));

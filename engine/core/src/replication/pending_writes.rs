@@ -23,7 +23,7 @@ pub(crate) struct AfterWrite {
     pub messages: Vec<Outbound>,
     /// The received snapshot with which this write replaces the log and the state.
     pub installed: Option<Arc<SnapshotMeta>>,
-    /// Whether this write replaces entries of the log with those of a newer leader.
+    /// Whether this write replaces log entries with a newer leader's.
     pub replaces_entries: bool,
 }
 
