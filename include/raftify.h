@@ -129,7 +129,7 @@
 /**
  * The minor version of this header.
  */
-#define RAFTIFY_VERSION_MINOR 7
+#define RAFTIFY_VERSION_MINOR 8
 
 /**
  * The patch version of this header.

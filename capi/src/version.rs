@@ -10,7 +10,7 @@ pub const RAFTIFY_ABI_VERSION: u32 = 1;
 /// functions and constants exist. raftify_version returns the version of the loaded library.
 pub const RAFTIFY_VERSION_MAJOR: u32 = 0;
 /// The minor version of this header.
-pub const RAFTIFY_VERSION_MINOR: u32 = 7;
+pub const RAFTIFY_VERSION_MINOR: u32 = 8;
 /// The patch version of this header.
 pub const RAFTIFY_VERSION_PATCH: u32 = 0;
 
