@@ -43,37 +43,43 @@ class ProcessTree:
 
     def __init__(self, program: int) -> None:
         self._program = program
+        #: The sessions whose processes are steps even without a parent.
         self._sessions = {program}
         self._scanned_at = time.monotonic()
-        self._guard: int | None = None
-        self._daemon_sessions: set[int] = set()
+        #: Known once the steps are about to be killed.
+        self._daemon_sessions: set[int] | None = None
 
-    def prepare_to_stop(self, guard: int) -> None:
-        """Call this before a signal can end any parent. The guard's later orphans then count as steps, not as daemons."""
-        self.scan()  # without `_adopt_orphans`, a session can be found only while its leader has its parent
-        if self._guard is None:
-            self._guard = guard
-            self._daemon_sessions = {one.session for one in _all_processes() if one.parent == guard} - self._sessions
+    def note_steps(self) -> list[_Process]:
+        """Returns the processes. Call this before a signal can end any parent, so that they stay steps as orphans.
+
+        A daemon that starts later is not affected, such as a server that a script's trap restarts.
+        """
+        steps = self.scan()
+        self._sessions.update(step.session for step in steps)
+        return steps
+
+    def prepare_to_kill(self) -> None:
+        """From now on, each orphan that this process adopts is a step, because a kill may have ended its parent."""
+        self.note_steps()
+        self._daemon_sessions = _sessions_of_children(_all_processes()) - self._sessions
 
     def scan(self) -> list[_Process]:
-        """Returns the processes, and notes their sessions."""
         others = _all_processes()
+        sessions = set(self._sessions)
         if time.monotonic() - self._scanned_at > _SESSION_EXPIRY_S:
-            self._sessions &= {self._program}
+            sessions &= {self._program, *_sessions_of_children(others)}
         self._scanned_at = time.monotonic()
+        if self._daemon_sessions is not None:
+            sessions |= _sessions_of_children(others) - self._daemon_sessions
 
         found: dict[int, _Process] = {}
-        while related := [one for one in others if self._is_related(one, found)]:
+        while related := [one for one in others if one.parent in found or one.session in sessions]:
             found.update((one.pid, one) for one in related)
-            self._sessions.update(one.session for one in related)
+            sessions.update(one.session for one in related)
             others = [one for one in others if one.pid not in found]
 
-        self._sessions = {one.session for one in found.values()}  # the id of an empty session can be reused
+        self._sessions &= {one.session for one in found.values()}  # the id of an empty session can be reused
         return list(found.values())
-
-    def _is_related(self, process: _Process, found: dict[int, _Process]) -> bool:
-        is_orphaned_step = process.parent == self._guard and process.session not in self._daemon_sessions
-        return process.parent in found or process.session in self._sessions or is_orphaned_step
 
     def kill(self) -> None:
         """Kills the processes, and waits for them to end. It only reports a process that another user owns."""
@@ -84,7 +90,7 @@ class ProcessTree:
             # A new zombie may have forked during the scan, or still have other threads.
             return process.pid in denied or (process.is_zombie and process.pid in killed)
 
-        while left := [process for process in self.scan() if not is_done(process)]:
+        while left := [process for process in self.note_steps() if not is_done(process)]:
             for process in left:
                 try:
                     os.kill(process.pid, signal.SIGKILL)
@@ -100,6 +106,12 @@ class ProcessTree:
                 _warn(
                     f"cannot kill process {process.pid} of the program, because another user owns it; kill it yourself"
                 )
+
+
+def _sessions_of_children(processes: list[_Process]) -> set[int]:
+    """The children of this process include the orphans that it has adopted."""
+    parent = os.getpid()
+    return {process.session for process in processes if process.parent == parent}
 
 
 def _all_processes() -> list[_Process]:
@@ -199,7 +211,7 @@ class _Guard:
         for number in numbers:
             if number in EXIT_SIGNALS:
                 self._exit_signals.add(number)
-                self._tree.prepare_to_stop(os.getpid())
+                self._tree.note_steps()
             self._signal_group(number)
         return bool(numbers)
 
@@ -209,14 +221,14 @@ class _Guard:
             os.killpg(self._program, number)
 
     def _kill(self) -> None:
-        self._tree.prepare_to_stop(os.getpid())
+        self._tree.prepare_to_kill()
         self._signal_group(signal.SIGKILL)
         self._tree.kill()
         reap_children()
 
     def _stop_steps(self) -> None:
         """Lets them clean up while the lock is still held."""
-        for process in self._tree.scan():
+        for process in self._tree.note_steps():
             # A shell starts its background steps with SIGINT and SIGQUIT ignored.
             was_signalled = process.group == self._program and self._exit_signals - _ignored_signals(process.pid)
             if not was_signalled:
@@ -228,6 +240,7 @@ class _Guard:
             readable, _, _ = select.select([self._connection], [], [], _POLL_INTERVAL_S)
             if readable and not _receive(self._connection):
                 break
+        self._tree.prepare_to_kill()
         self._tree.kill()
         reap_children()
 

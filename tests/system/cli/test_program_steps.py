@@ -127,10 +127,36 @@ def test_a_script_that_is_killed_leaves_only_its_daemon_running(script: Script) 
         assert script.running(kinds) == [DAEMON]
 
 
+#: Like `pg_ctl start`, this stays the parent of its server until that is ready.
+START_SERVER = f'("{sys.executable}" -S step.py session & until [ -e session.started ]; do sleep 0.05; done; sleep 0.3)'
+
+
+@pytest.mark.parametrize("then", [". ./backup.sh", "sh backup.sh; echo done"], ids=["script", "step"])
+def test_a_daemon_that_is_started_in_a_trap_keeps_running(script: Script, then: str) -> None:
+    backup = f"trap 'sleep 0.3; {START_SERVER}; exit 3' TERM; sleep 1000 & echo waits; wait"
+    (script.directory / "backup.sh").write_text(backup)
+    with script.start("lock", ["plain"], then=then) as holder:
+        holder.wait_for_line("waits")
+        holder.interrupt(signal.SIGTERM)
+        assert holder.wait(TIMEOUT) != 0
+        assert script.running(["plain", "session"]) == ["session"]
+
+
+def test_a_lost_lock_leaves_a_daemon_running_that_was_started_by_a_reload(script: Script) -> None:
+    then = f"trap '{START_SERVER}; echo reloaded' HUP; echo waits; while :; do sleep 0.1; done"
+    with script.start("lock", [], then=then) as holder, kit.connect_blocking(script.addr) as shared:
+        holder.wait_for_line("waits")
+        holder.interrupt(signal.SIGHUP)
+        holder.wait_for_line("reloaded")
+        shared.break_lock(script.name)
+        assert holder.wait(TIMEOUT) == 1
+        assert script.running(["session"]) == ["session"]
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets the guard adopt orphans")
-def test_a_step_that_an_interrupted_script_starts_last_is_not_taken_for_a_daemon(script: Script) -> None:
-    step = f'"{sys.executable}" -S step.py session & until [ -e session.started ]; do sleep 0.05; done'
-    with script.start("lock", [], then=f"trap '{step}; exit 3' TERM; echo waits; sleep 1000 & wait") as holder:
+def test_a_step_is_not_taken_for_a_daemon_after_a_slow_trap(script: Script) -> None:
+    then = "trap 'sleep 2.5; exit 3' TERM; sleep 1000 & echo waits; wait"
+    with script.start("lock", ["session"], then=then) as holder:
         holder.wait_for_line("waits")
         holder.interrupt(signal.SIGTERM)
         assert holder.wait(TIMEOUT) == 3
