@@ -21,6 +21,7 @@ from .node_caller import NodeCaller
 
 #: The delay before the initial state is proposed again, in seconds.
 _RETRY_DELAY_S: Final = 0.1
+_USED_OBJECT: Final = "an earlier start has replaced the object's initial state; build a new node with a new object"
 
 
 async def propose_initial_state(raft: Member, caller: NodeCaller, machine: Machine, tasks: TaskReports) -> None:
@@ -49,6 +50,8 @@ async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: Task
                 await caller.caught_up()  # apply everything that earlier leaders wrote
                 if machine.has_begun:
                     return
+                if not bootstrap.entry:
+                    raise _rejection(machine, _USED_OBJECT)
                 versions = (await caller.status()).versions
                 if versions is not None and versions.in_force != machine.interface.version:
                     said = (
@@ -60,7 +63,7 @@ async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: Task
                 # earlier term means that another application wrote this log.
                 elif bootstrap.foreign is None or bootstrap.foreign.term >= term:
                     if bootstrap.problems:
-                        raise _rejection(machine)
+                        raise _rejection(machine, bootstrap.problems[0])
                     await caller.propose(bootstrap.entry, DEFAULT, in_session=False)
                     return
                 else:
@@ -90,7 +93,6 @@ async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: Task
         await asyncio.sleep(_RETRY_DELAY_S)
 
 
-def _rejection(machine: Machine) -> InvalidConfig:
-    problem = machine.bootstrap.problems[0]
+def _rejection(machine: Machine, problem: str) -> InvalidConfig:
     text = f"store: cannot bootstrap a cluster with {machine.interface.cls.__name__}: {problem}"
     return InvalidConfig(text, field="store", value=machine.state)

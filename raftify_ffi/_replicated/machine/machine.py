@@ -158,6 +158,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
             # An abandoned start has left a state. The log is replayed from its beginning, so it must replace that.
             self.has_begun = False
             self.bootstrap = Bootstrap()
+            self._moment._random = None  # the command that used it runs again
 
     def detach(self) -> None:
         """Called when the node has stopped. The state stays readable."""

@@ -1,12 +1,13 @@
 """The final snapshot of a graceful stop (S41). `engine/sim/restarts.rs` tries the orders in which nodes can stop."""
 
 import asyncio
+import shutil
 from typing import Annotated
 from unittest import mock
 
 import pytest
 
-from raftify_ffi import Closed, Config, Raft, Replicated, Since, command
+from raftify_ffi import Closed, Config, InvalidConfig, Raft, Replicated, Since, command
 from raftify_ffi._node.store_host import StoreHost
 from raftify_ffi._replicated.machine.machine import Machine
 from support.harness.profile import free_addrs
@@ -117,6 +118,42 @@ async def test_a_node_whose_start_was_cancelled_can_run_again_without_applying_c
 
     async with raft:
         assert await raft.read(lambda state: (state.value, state.extra)) == (1, 1)
+
+
+async def test_a_retried_start_draws_the_same_random_numbers(build):
+    class Draw(Replicated):
+        number: int = 0
+
+        @command
+        def draw(self) -> int:
+            self.number = self.raft.random.randrange(10**18)
+            return self.number
+
+    async def failing_snapshot(machine):
+        raise OSError("no space left")
+
+    async with build(Draw()) as raft:
+        number = await raft.call(Draw.draw)
+
+    raft = build(Draw(), shutdown_snapshot_timeout=TIMEOUT)
+    with mock.patch.object(Machine, "snapshot", failing_snapshot):
+        await cancel_start(raft)
+
+    async with raft:
+        assert await raft.read(lambda state: state.number) == number
+
+
+async def test_a_start_that_is_retried_on_an_emptied_directory_asks_for_a_new_object(build, tmp_path):
+    async with build(Counter(), shutdown_snapshot_timeout=TIMEOUT) as raft:
+        await raft.call(Counter.add)
+
+    raft = build(Counter())
+    await cancel_start(raft)
+    shutil.rmtree(tmp_path / "node-1")
+
+    with pytest.raises(InvalidConfig, match="build a new node with a new object"):
+        async with raft:
+            await raft.call(Counter.add)
 
 
 def release(version):
