@@ -58,6 +58,9 @@ class ProcessTree:
         self._sessions.update(step.session for step in steps)
         return steps
 
+    def is_in_noted_session(self, process: _Process) -> bool:
+        return process.session in self._sessions
+
     def prepare_to_kill(self) -> None:
         """From now on, each orphan that this process adopts is a step, because a kill may have ended its parent."""
         self.note_steps()
@@ -228,7 +231,11 @@ class _Guard:
 
     def _stop_steps(self) -> None:
         """Lets them clean up while the lock is still held."""
-        for process in self._tree.note_steps():
+        if not self._exit_signals:
+            self._tree.note_steps()
+
+        # A session that is newer than the signal may be a daemon that a step's trap is starting.
+        for process in filter(self._tree.is_in_noted_session, self._tree.scan()):
             # A shell starts its background steps with SIGINT and SIGQUIT ignored.
             was_signalled = process.group == self._program and self._exit_signals - _ignored_signals(process.pid)
             if not was_signalled:

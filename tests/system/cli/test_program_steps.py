@@ -142,6 +142,16 @@ def test_a_daemon_that_is_started_in_a_trap_keeps_running(script: Script, then: 
         assert script.running(["plain", "session"]) == ["session"]
 
 
+def test_a_daemon_that_is_still_starting_when_the_script_exits_keeps_running(script: Script) -> None:
+    (script.directory / "backup.sh").write_text(f"trap '{START_SERVER}; exit 3' TERM; sleep 1000 & echo waits; wait")
+    then = "trap 'until [ -e session.started ]; do sleep 0.01; done; exit 3' TERM; sh backup.sh & wait"
+    with script.start("lock", [], then=then) as holder:
+        holder.wait_for_line("waits")
+        holder.interrupt(signal.SIGTERM)
+        assert holder.wait(TIMEOUT) == 3
+        assert script.running(["session"]) == ["session"]
+
+
 def test_a_lost_lock_leaves_a_daemon_running_that_was_started_by_a_reload(script: Script) -> None:
     then = f"trap '{START_SERVER}; echo reloaded' HUP; echo waits; while :; do sleep 0.1; done"
     with script.start("lock", [], then=then) as holder, kit.connect_blocking(script.addr) as shared:
