@@ -128,12 +128,15 @@ def test_a_script_that_is_killed_leaves_only_its_daemon_running(script: Script) 
 
 
 #: Like `pg_ctl start`, this stays the parent of its server until that is ready.
-START_SERVER = f'("{sys.executable}" -S step.py session & until [ -e session.started ]; do sleep 0.05; done; sleep 0.3)'
+START_SERVER = (
+    f'("{sys.executable}" -S step.py session >/dev/null 2>&1 &'
+    " until [ -e session.started ]; do sleep 0.05; done; sleep 0.3)"
+)
 
 
 @pytest.mark.parametrize("then", [". ./backup.sh", "sh backup.sh; echo done"], ids=["script", "step"])
 def test_a_daemon_that_is_started_in_a_trap_keeps_running(script: Script, then: str) -> None:
-    backup = f"trap 'sleep 0.3; {START_SERVER}; exit 3' TERM; sleep 1000 & echo waits; wait"
+    backup = f"sleep 1000 & trap 'sleep 0.3; {START_SERVER}; exit 3' TERM; echo waits; wait"
     (script.directory / "backup.sh").write_text(backup)
     with script.start("lock", ["plain"], then=then) as holder:
         holder.wait_for_line("waits")
@@ -143,7 +146,7 @@ def test_a_daemon_that_is_started_in_a_trap_keeps_running(script: Script, then: 
 
 
 def test_a_daemon_that_is_still_starting_when_the_script_exits_keeps_running(script: Script) -> None:
-    (script.directory / "backup.sh").write_text(f"trap '{START_SERVER}; exit 3' TERM; sleep 1000 & echo waits; wait")
+    (script.directory / "backup.sh").write_text(f"sleep 1000 & trap '{START_SERVER}; exit 3' TERM; echo waits; wait")
     then = "trap 'until [ -e session.started ]; do sleep 0.01; done; exit 3' TERM; sh backup.sh & wait"
     with script.start("lock", [], then=then) as holder:
         holder.wait_for_line("waits")
@@ -165,7 +168,7 @@ def test_a_lost_lock_leaves_a_daemon_running_that_was_started_by_a_reload(script
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets the guard adopt orphans")
 def test_a_step_is_not_taken_for_a_daemon_after_a_slow_trap(script: Script) -> None:
-    then = "trap 'sleep 2.5; exit 3' TERM; sleep 1000 & echo waits; wait"
+    then = "sleep 1000 & trap 'sleep 2.5; exit 3' TERM; echo waits; wait"
     with script.start("lock", ["session"], then=then) as holder:
         holder.wait_for_line("waits")
         holder.interrupt(signal.SIGTERM)
