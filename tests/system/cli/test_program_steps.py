@@ -155,12 +155,12 @@ def test_a_daemon_that_is_still_starting_when_the_script_exits_keeps_running(scr
         assert script.running(["session"]) == ["session"]
 
 
-def test_a_lost_lock_leaves_a_daemon_running_that_was_started_by_a_reload(script: Script) -> None:
-    then = f"trap '{START_SERVER}; echo reloaded' HUP; echo waits; while :; do sleep 0.1; done"
+def test_a_lost_lock_leaves_a_daemon_running_that_a_signal_handler_has_started(script: Script) -> None:
+    then = f"trap '{START_SERVER}; echo handled' TERM; echo waits; while :; do sleep 0.1; done"
     with script.start("lock", [], then=then) as holder, kit.connect_blocking(script.addr) as shared:
         holder.wait_for_line("waits")
-        holder.interrupt(signal.SIGHUP)
-        holder.wait_for_line("reloaded")
+        holder.interrupt(signal.SIGTERM)
+        holder.wait_for_line("handled")
         shared.break_lock(script.name)
         assert holder.wait(TIMEOUT) == 1
         assert script.running(["session"]) == ["session"]
