@@ -162,7 +162,8 @@ def test_a_lost_lock_leaves_a_daemon_running_that_a_signal_handler_has_started(s
         holder.interrupt(signal.SIGTERM)
         holder.wait_for_line("handled")
         shared.break_lock(script.name)
-        assert holder.wait(TIMEOUT) == 1
+        holder.wait_for_line("sh was killed")
+        assert holder.wait(TIMEOUT) == 128 + signal.SIGTERM
         assert script.running(["session"]) == ["session"]
 
 
