@@ -51,12 +51,10 @@ OPTIONS = [
 #: stay as they are.
 CORRECTIONS = {
     # A later release may know more library formats.
-    "format 8; this release supports up to 7": (
+    "format 9; this release supports up to 8": (
         f"format {NEWEST_FORMAT + 1}; this release supports up to {NEWEST_FORMAT}"
     ),
-    '["raftify", 8, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
-    # A helper of the tests reads a private attribute.
-    "self.machine.first": "self.machine.bootstrap.entry",
+    '["raftify", 9, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
 }
 
 

@@ -29,7 +29,16 @@ from support.running.child_environment import environment
 from support.running.processes import Process, run_command
 
 #: The newest library format of each release that has the kit and SQL.
-LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2, "57dec56": 3, "9f031a1": 4, "8c29328": 5, "52cb4bf": 6, "4cbfbb0": 7}
+LIBRARY_FORMATS = {
+    "5ebaf16": 1,
+    "f1f01b3": 2,
+    "57dec56": 3,
+    "9f031a1": 4,
+    "8c29328": 5,
+    "52cb4bf": 6,
+    "4cbfbb0": 7,
+    "af2421d": 8,
+}
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 
 
