@@ -164,6 +164,58 @@ def _processes_from_ps() -> list[_Process]:
     return processes
 
 
+class _ExitRequests:
+    """Asks each step of an interrupted program to exit, at most once.
+
+    A step that has been asked is responsible for its children, and may let them finish. They are asked once it has exited.
+    """
+
+    def __init__(self, program: int) -> None:
+        self._program = program
+        #: The exit signals that were forwarded to the program's process group.
+        self.forwarded: set[int] = set()
+        #: The steps that one of them has reached.
+        self._reached: set[int] = set()
+        #: The steps that may still need SIGTERM.
+        self._unasked: set[int] = set()
+
+    def note_signal(self, number: int, steps: list[_Process]) -> None:
+        """Call this before the signal is forwarded, because a handler may go on to ignore it."""
+        self.forwarded.add(number)
+        self._reached.update(step.pid for step in steps if self._receives_forwarded(step))
+
+    def note_remaining(self, steps: list[_Process]) -> None:
+        """Only these steps are asked. One that starts later is part of a cleanup."""
+        self._unasked = {step.pid for step in steps if not self._receives_forwarded(step)} - self._reached
+
+    def ask_orphans(self, running: list[_Process]) -> None:
+        pids = {step.pid for step in running}
+        self._unasked &= pids  # the id of an ended process can be reused
+
+        due = [step for step in running if step.parent not in pids]
+        while due:
+            step = due.pop()
+            if step.pid not in self._unasked:
+                continue
+
+            due += self._children_to_ask_with(step, running)
+            self._unasked.remove(step.pid)
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(step.pid, signal.SIGTERM)
+
+    def _receives_forwarded(self, step: _Process) -> bool:
+        # A shell starts its background steps with SIGINT and SIGQUIT ignored.
+        return step.group == self._program and bool(self.forwarded - _ignored_signals(step.pid))
+
+    def _children_to_ask_with(self, parent: _Process, running: list[_Process]) -> list[_Process]:
+        children = [step for step in running if step.parent == parent.pid]
+        if signal.SIGTERM in _ignored_signals(parent.pid):
+            return children
+
+        # A forwarded SIGTERM would have reached these too. A shell runs its trap only after its command has exited.
+        return [child for child in children if child.group == self._program]
+
+
 class _Guard:
     """Supervises one running program."""
 
@@ -172,7 +224,7 @@ class _Guard:
         self._cli = cli
         self._program = program
         self._tree = ProcessTree(program)
-        self._exit_signals: set[int] = set()
+        self._requests = _ExitRequests(program)
 
     def run(self) -> int:
         """Returns the program's exit code, as a shell would."""
@@ -186,7 +238,7 @@ class _Guard:
                 return 128 + signal.SIGKILL
 
         # After a normal exit, any remaining process may be meant to keep running. After an interruption, it is unfinished.
-        if code < 0 or (code > 0 and self._exit_signals):
+        if code < 0 or (code > 0 and self._requests.forwarded):
             self._stop_steps()
         return code if code >= 0 else 128 - code
 
@@ -213,8 +265,7 @@ class _Guard:
         numbers = _receive(self._connection)
         for number in numbers:
             if number in EXIT_SIGNALS:
-                self._exit_signals.add(number)
-                self._tree.note_steps()
+                self._requests.note_signal(number, self._tree.note_steps())
             self._signal_group(number)
         return bool(numbers)
 
@@ -231,22 +282,23 @@ class _Guard:
 
     def _stop_steps(self) -> None:
         """Lets them clean up while the lock is still held."""
-        if not self._exit_signals:
+        if not self._requests.forwarded:
             self._tree.note_steps()
 
         # A session that is newer than the signal may be a daemon that a step's trap is starting.
-        for process in filter(self._tree.is_in_noted_session, self._tree.scan()):
-            # A shell starts its background steps with SIGINT and SIGQUIT ignored.
-            was_signalled = process.group == self._program and self._exit_signals - _ignored_signals(process.pid)
-            if not was_signalled:
-                with suppress(ProcessLookupError, PermissionError):
-                    os.kill(process.pid, signal.SIGTERM)
+        self._requests.note_remaining([step for step in self._tree.scan() if self._tree.is_in_noted_session(step)])
 
         deadline = time.monotonic() + _GRACE_PERIOD_S
-        while time.monotonic() < deadline and not all(process.is_zombie for process in self._tree.scan()):
+        while time.monotonic() < deadline:
+            running = [step for step in self._tree.scan() if not step.is_zombie]
+            if not running:
+                break
+
+            self._requests.ask_orphans(running)
             readable, _, _ = select.select([self._connection], [], [], _POLL_INTERVAL_S)
             if readable and not _receive(self._connection):
                 break
+
         self._tree.prepare_to_kill()
         self._tree.kill()
         reap_children()

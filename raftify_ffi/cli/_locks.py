@@ -52,6 +52,8 @@ def _lock(addr: str, name: str, program: tuple[str, ...], ttl: str, timeout: flo
     The program gets its fencing token in RAFTIFY_TOKEN. If the lock is lost, the program and its child processes are
     killed. The exit code is the program's, or 7 if the lock was not acquired, or 1 if it was lost.
 
+    Signals are forwarded to the program. If one ends it, its child processes get 10 seconds to exit.
+
     Options go first.
     """
 

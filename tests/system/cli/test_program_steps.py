@@ -186,6 +186,89 @@ def test_a_background_step_that_ignores_ctrl_c_is_asked_to_exit(script: Script) 
         assert (script.directory / "plain.cleaned").exists()
 
 
+#: Lets its task finish after a signal. The task has its own session, and the worker exits once the file `finish` exists.
+WORKER = """
+import os, signal, subprocess, sys, time
+def handle(number, _):
+    print(number, file=open("signals", "a"), flush=True)
+    if "once" in sys.argv:
+        signal.signal(number, signal.SIG_IGN)
+for number in (signal.SIGINT, signal.SIGTERM):
+    if signal.getsignal(number) is not signal.SIG_IGN:
+        signal.signal(number, handle)
+subprocess.Popen([sys.executable, "-S", "step.py", "session"])
+while os.path.exists("run") and not os.path.exists("finish"):
+    time.sleep(0.02)
+"""
+#: These exit one after the other, each at its SIGTERM. The step `group` is the last, and shows that the guard has acted.
+CHAIN = f"""\"{sys.executable}\" -S -c 'import os, subprocess, sys; os.setsid(); subprocess.call(sys.argv[1:])' \
+\"{sys.executable}\" -S step.py group &
+until [ -e group.started ]; do sleep 0.05; done
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only /proc lists the ignored signals")
+@pytest.mark.parametrize(
+    ("start", "sent", "received"),
+    [
+        ("{}; echo done", signal.SIGTERM, signal.SIGTERM),
+        ("{} & wait", signal.SIGINT, signal.SIGTERM),
+        (
+            "trap 'until [ -s signals ]; do sleep 0.05; done; exit 3' TERM; {} once & wait",
+            signal.SIGTERM,
+            signal.SIGTERM,
+        ),
+    ],
+    ids=["foreground", "ignores Ctrl-C", "ignores further signals"],
+)
+def test_a_workers_task_is_asked_to_exit_only_after_the_worker(
+    script: Script, start: str, sent: int, received: int
+) -> None:
+    directory = script.directory
+    (directory / "worker.py").write_text(WORKER)
+    with script.start("lock", [], then=CHAIN + start.format(f'"{sys.executable}" -S worker.py')) as holder:
+        eventually("the task", (directory / "session.started").exists)
+        holder.interrupt(sent)
+        eventually("the end of the other steps", (directory / "group.cleaned").exists)
+        eventually("the worker's handler", (directory / "signals").exists)
+        assert not (directory / "session.cleaned").exists()
+
+        (directory / "finish").touch()
+        assert holder.wait(TIMEOUT) != 0
+        assert (directory / "session.cleaned").exists()
+        assert (directory / "signals").read_text().split() == [str(int(received))]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only /proc lists the ignored signals")
+@pytest.mark.parametrize(
+    ("trap", "kind", "sent"),
+    [("true", "plain", signal.SIGINT), ("", "session", signal.SIGTERM)],
+    ids=["ignores Ctrl-C", "ignores SIGTERM"],
+)
+def test_a_step_is_asked_to_exit_if_its_parent_ignores_the_signal(
+    script: Script, trap: str, kind: str, sent: int
+) -> None:
+    then = f"""(trap '{trap}' TERM; "{sys.executable}" -S step.py {kind}; touch continued) & wait"""
+    with script.start("lock", [], then=then) as holder:
+        eventually("the step", (script.directory / f"{kind}.started").exists)
+        holder.interrupt(sent)
+        assert holder.wait(TIMEOUT) == 128 + sent
+        assert (script.directory / f"{kind}.cleaned").exists()
+        assert (script.directory / "continued").exists()
+
+
+def test_a_lost_lock_kills_the_steps_that_are_still_cleaning_up(script: Script) -> None:
+    kinds = ["stubborn-session", "group"]
+    with script.start("lock", kinds) as holder, kit.connect_blocking(script.addr) as shared:
+        holder.wait_for_line("started")
+        holder.interrupt(signal.SIGTERM)
+        eventually("the end of the other step", (script.directory / "group.cleaned").exists)
+        shared.break_lock(script.name)
+        holder.wait_for_line("sh was killed")
+        assert holder.wait(TIMEOUT) == 128 + signal.SIGTERM
+        assert script.running(kinds) == []
+
+
 @pytest.mark.deep
 def test_a_step_that_ignores_sigterm_is_killed_after_the_grace_period(script: Script) -> None:
     with script.start("lock", ["stubborn-session"], then="trap 'exit 3' INT; echo waits; wait") as holder:
