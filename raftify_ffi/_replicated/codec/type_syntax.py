@@ -12,6 +12,8 @@ from typing import Any, Final, NamedTuple
 
 _NAME: Final = re.compile(r"(?:(?!, | \| )[^\[\](){}])*")
 _VALUE_START: Final = re.compile(r'["\-0-9]')
+#: A field's name may contain ": " too. Its type starts after the last one, unless punctuation comes between them.
+_FIELD_NAME: Final = re.compile(r'(.*?): (?![^"\[\](){},|]*: )', re.DOTALL)
 _TAG_FIELD: Final = re.compile(r'((?:(?!: ).)*?)=(?=(?:"(?:\\.|[^"\\])*"|-?\d+)[,)}])')
 _value_at: Final = json.JSONDecoder().raw_decode
 
@@ -24,14 +26,14 @@ class TypeSyntax(NamedTuple):
 
 
 class Value(NamedTuple):
-    """One value of an enum or a `Literal`."""
+    """One string or number of an enum or a `Literal`."""
 
     text: str
     value: Any
 
 
 class Named(NamedTuple):
-    """A scalar, a collection, a part, or the `...` of a tuple."""
+    """A scalar, a collection, a part, the `...` of a tuple, or the `true`, `false` or `null` of a `Literal`."""
 
     text: str
     name: str
@@ -91,6 +93,13 @@ class _Parser:
         self.at += len(found)
         self.expect(separator)
         return found
+
+    def field_name(self) -> str:
+        found = _FIELD_NAME.match(self.text, self.at)
+        if found is None:
+            raise ValueError(f"{self.text!r} is not a valid type: expected a field at position {self.at}")
+        self.at = found.end()
+        return found[1]
 
     def entries(self, end: str) -> Iterator[int]:
         """Yields the number of each entry of a comma-separated list. The caller consumes the entry."""
@@ -155,6 +164,6 @@ class _Parser:
                 self.at = found.end()
                 tag = found[1], self.value()
             else:
-                name = self.until(": ")
+                name = self.field_name()
                 fields[name] = self.union()
         return Record(self.text[start : self.at], fields, tag, is_ordered)

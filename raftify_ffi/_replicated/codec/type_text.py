@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import decimal
+import re
 import typing
 import uuid
 from typing import Annotated, Any, Final, Literal, Union
@@ -13,8 +14,9 @@ import msgspec
 from .json_type import Json
 from .type_syntax import Member, Named, Record, TypeSyntax, Value, parse_type
 
-#: `TypedDict` as an untyped function, so that type checkers accept dynamic arguments.
+#: These are untyped functions, so that type checkers accept dynamic arguments.
 typed_dict: Final[Any] = typing.TypedDict
+named_tuple: Final[Any] = typing.NamedTuple
 
 SCALARS: Final[dict[str, Any]] = {
     "None": None,
@@ -30,6 +32,7 @@ SCALARS: Final[dict[str, Any]] = {
     "Decimal": decimal.Decimal,
     "UUID": uuid.UUID,
 }
+_LITERAL_BY_NAME: Final[dict[str, Any]] = {"true": Literal[True], "false": Literal[False], "null": None}
 _COLLECTION_BY_NAME: Final[dict[str, Any]] = {
     "list": list,
     "set": set,
@@ -37,48 +40,85 @@ _COLLECTION_BY_NAME: Final[dict[str, Any]] = {
     "dict": dict,
     "tuple": tuple,
 }
+_NEEDS_ESCAPE: Final = re.compile(r'["\\\x00-\x1f]')
 
 
 class _Builder:
     """Builds the msgspec type for a parsed text."""
 
-    def __init__(self, text: str, exact_keys: bool) -> None:
+    def __init__(self, text: str, exact_keys: bool, is_hashable: bool = False) -> None:
         self._text = text
         self._exact_keys = exact_keys
+        #: Whether the type is within a set's item or a dict's key.
+        self._is_hashable = is_hashable
 
     def union(self, syntax: TypeSyntax) -> Any:
-        members = tuple(map(self._member, syntax.members))
+        if not syntax.text:
+            return _NoValue
+
+        has_tags = any(isinstance(member, Record) and member.tag is not None for member in syntax.members)
+        members = tuple(self._member(member, has_tags) for member in syntax.members)
+        if len(members) > 1:
+            members = tuple(map(_without_fixed_tuple, members))
         return Union[members]  # noqa: UP007  (their number is not known here)
 
-    def _member(self, member: Member) -> Any:
+    def _member(self, member: Member, union_has_tags: bool) -> Any:
         if isinstance(member, Value):
             return Literal[member.value]
         if isinstance(member, Record):
-            return self._record(member)
+            return self._record(member, union_has_tags)
         kind = self._named(member)
         return Annotated[kind, msgspec.Meta(**member.constraints)] if member.constraints else kind
 
     def _named(self, named: Named) -> Any:
         if named.text == "Json":
             return Json
+        if named.text in _LITERAL_BY_NAME:
+            return _LITERAL_BY_NAME[named.text]
         if named.items is None and named.name in SCALARS:
             return SCALARS[named.name]
         if named.items is None or named.name not in _COLLECTION_BY_NAME:
             raise ValueError(f"{self._text!r} contains a type that this release does not support: {named.name!r}")
-        items = tuple(... if item.text == "..." else self.union(item) for item in named.items)
-        return _COLLECTION_BY_NAME[named.name][items]
+        if not named.items and named.name != "tuple":
+            return _COLLECTION_BY_NAME[named.name][_NoValue]
 
-    def _record(self, record: Record) -> Any:
+        items = []
+        for number, item in enumerate(named.items):
+            is_key = number == 0 and named.name in ("set", "frozenset", "dict")
+            builder = _Builder(self._text, self._exact_keys, is_hashable=True) if is_key else self
+            items.append(... if item.text == "..." else builder.union(item))
+
+        if named.name == "list" and self._is_hashable:  # the unset fields of a frozen model
+            return tuple[items[0], ...]  # type: ignore[valid-type]
+        return _COLLECTION_BY_NAME[named.name][tuple(items)]
+
+    def _record(self, record: Record, union_has_tags: bool) -> Any:
         fields = {name.removesuffix("?"): self.union(syntax) for name, syntax in record.fields.items()}
         optional = {name.removesuffix("?") for name in record.fields if name.endswith("?")}
-        if record.tag is not None or (self._exact_keys and not record.is_ordered):
-            return _struct(fields, optional, record.tag, ordered=record.is_ordered)
-        if record.is_ordered:
+        if record.tag is None and record.is_ordered:
             return tuple[tuple(fields.values())]  # type: ignore[misc]
+
+        # msgspec rejects an untagged Struct beside a tagged one, and a Struct's field name that JSON must escape.
+        allows_struct = not union_has_tags and not any(map(_NEEDS_ESCAPE.search, fields))
+        prefers_struct = self._exact_keys or self._is_hashable
+        if record.tag is not None or (allows_struct and prefers_struct):
+            return _struct(fields, optional, record.tag, ordered=record.is_ordered)
 
         kind = typed_dict("Record", fields)
         kind.__required_keys__ = frozenset(fields.keys() - optional)
         return kind
+
+
+class _NoValue:
+    """An enum or a `Literal` whose values all belong to later versions. Its text is empty, and nothing decodes to it."""
+
+
+def _without_fixed_tuple(member: Any) -> Any:
+    """msgspec corrupts memory if a union has a fixed-length tuple and a type with limits. It handles a NamedTuple."""
+    items = typing.get_args(member)
+    if typing.get_origin(member) is not tuple or ... in items:
+        return member
+    return named_tuple("Record", [(f"field_{number}", item) for number, item in enumerate(items) if item != ()])
 
 
 def _struct(fields: dict[str, Any], optional: set[str], tag: tuple[str, Any] | None, *, ordered: bool) -> Any:
@@ -91,6 +131,7 @@ def _struct(fields: dict[str, Any], optional: set[str], tag: tuple[str, Any] | N
         tag_field=tag_field,
         tag=value,
         kw_only=True,
+        frozen=True,
         array_like=ordered,
         forbid_unknown_fields=True,
     )
