@@ -17,7 +17,7 @@ import click
 from .._errors import ApplyError, Refused
 from .._util.escape import escape, escape_traceback
 from .._util.key_text import without_key_text
-from . import _arguments, _cluster, _endpoints
+from . import _arguments, _cluster, _endpoints, _render
 from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
 from ._variables import VariableOption
 
@@ -169,8 +169,7 @@ def execute(args: Sequence[str]) -> int:
     except (click.Abort, KeyboardInterrupt):
         return _fail("interrupted", ExitCode.INTERRUPTED)
     except (ReaderHasEnough, BrokenPipeError):
-        # Python flushes stdout at its exit, and must not complain about the closed pipe again.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        _render.discard_output()
         return ExitCode.OK
     except Exception as error:
         if isinstance(error, ModuleNotFoundError) and (error.name or "").partition(".")[0] == "rich":

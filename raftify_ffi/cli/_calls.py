@@ -11,7 +11,7 @@ import asyncio
 import os
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import click
@@ -92,7 +92,7 @@ def call(
 
     Options go first. Each argument is parsed according to its parameter's type: as a string, as JSON, or as a
     value such as a date or a Decimal. If arguments may look like options, put -- before them all. A command is applied
-    at most once, even if it is retried.
+    at most once, even if it is retried. Once it has succeeded, the exit code is 0 even if its result cannot be shown.
     """
     if file is not None:
         arguments += (_FileText(os.fsdecode(_values.read(file))),)
@@ -145,13 +145,15 @@ COMMANDS = (call, query, watch)
 def call_method(addr: str, typed: Typed, timeout: float, *, only_query: bool = False) -> None:
     """Calls a command or a query and prints its result as JSON."""
 
-    async def work(client: RaftServiceClient) -> Any:
+    async def work(client: RaftServiceClient) -> tuple[MethodDescription, bytes]:
         method, data = await _written(client, typed, timeout, only_query=only_query)
         ask = client.query if method.kind == "query" else client.propose
-        return _read(method, await _until(timeout, lambda left: ask(data, timeout=left)))
+        return method, await _until(timeout, lambda left: ask(data, timeout=left))
 
     # Within a session a command is applied once.
-    _render.print_json(_cluster.change(addr, timeout, work, session=True))
+    method, answer = _cluster.change(addr, timeout, work, session=True)
+    with _render.result_of_applied_command() if method.kind == "command" else nullcontext():
+        _render.print_json(_read(method, answer))
 
 
 async def _watch_query(client: RaftServiceClient, typed: Typed, timeout: float) -> None:
@@ -260,11 +262,11 @@ def _method_of(description: Description, name: str) -> MethodDescription:
 
 
 def _read(method: MethodDescription, answer: bytes) -> Any:
-    kind = type_of(method.result)
-    try:
-        return plain(msgpack.decode(answer, type=kind))
-    except msgspec.ValidationError:
-        return plain(msgpack.decode(answer, type=kind, strict=False))  # an int beyond 64 bits is the text of its digits
+    """Returns a result as JSON can hold it. If its type is unknown to this release, it is shown as it was sent."""
+    for strict in (True, False):  # an int beyond 64 bits is the text of its digits
+        with suppress(TypeError, ValueError, msgspec.MsgspecError):
+            return plain(msgpack.decode(answer, type=type_of(method.result), strict=strict))
+    return plain(msgpack.decode(answer))
 
 
 # ---- arguments -------------------------------------------------------------------------------------------------------
@@ -297,11 +299,16 @@ def _named(method: MethodDescription, named: str | None) -> dict[str, msgspec.Ra
     try:
         return {} if named is None else json.decode(named, type=dict[str, msgspec.Raw])
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise _wrong(method, f"--json {named}: expected a JSON object of keyword arguments: {error}") from None
+        raise _wrong(method, f"--json: expected a JSON object of keyword arguments: {error}") from None
 
 
 def _wrong(method: MethodDescription, reason: str) -> CliError:
-    return InvalidUsage(f"{method}: {reason}")
+    """The signature comes last, because one with records can fill a screen."""
+    return InvalidUsage(f"{reason}; the method is {method}")
+
+
+def _invalid(method: MethodDescription, parameter: ParameterDescription, shown: str, cause: Exception) -> CliError:
+    return _wrong(method, f"invalid value {_render.short(shown)} for {parameter.name}: {cause}")
 
 
 def _value(method: MethodDescription, parameter: ParameterDescription, text: str) -> Any:
@@ -319,13 +326,14 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
     try:
         return _decoded(parameter, text)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        reason = f": {error}" if is_json_file or text[:1] in ("[", "{") else ""
-        if not (reason and takes_any_json):  # `Json` would take malformed JSON for a string
+        is_meant_as_json = is_json_file or text.startswith(("[", "{"))
+        if not (is_meant_as_json and takes_any_json):  # `Json` would take malformed JSON for a string
             with suppress(msgspec.ValidationError):
                 return msgspec.convert(text, kind)
-        raise _wrong(
-            method, f"{parameter.name} must be {parameter.type}, not {_render.short(repr(text))}{reason}"
-        ) from None
+
+        if is_meant_as_json:
+            raise _invalid(method, parameter, repr(text), error) from None
+        raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {_render.short(repr(text))}") from None
 
 
 def _parts(kind: Any) -> list[inspect.Type]:
@@ -339,7 +347,7 @@ def _checked(method: MethodDescription, parameter: ParameterDescription, kind: A
     try:
         return msgpack.decode(msgpack.encode(value), type=kind)
     except (ValueError, msgspec.MsgspecError) as error:
-        raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {value!r}: {error}") from None
+        raise _invalid(method, parameter, repr(value), error) from None
 
 
 def _decoded(parameter: ParameterDescription, text: str) -> Any:
@@ -358,7 +366,7 @@ def _from_json(method: MethodDescription, parameter: ParameterDescription, text:
     try:
         return _decoded(parameter, text)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {text}: {error}") from None
+        raise _invalid(method, parameter, text, error) from None
 
 
 # ---- results ---------------------------------------------------------------------------------------------------------

@@ -27,7 +27,8 @@ def propose(addr: str, data: str | None, path: str | None, timeout: float, outpu
     command = data.encode(errors="surrogateescape") if data is not None else _arguments.read_bytes(path or "-")
     result = _cluster.change(addr, timeout, lambda client: client.propose(command, timeout=timeout))
     shown = _decode.plain(result or b"")
-    _render.say(output, _render.short(shown), {"result": shown})
+    with _render.result_of_applied_command():
+        _render.say(output, _render.short(shown), {"result": shown})
 
 
 COMMANDS = (propose,)

@@ -7,16 +7,18 @@ Importing `rich` is slow, so only the functions that need it do that.
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 import click
 
 from .._util.escape import escape, escape_json
-from ._exit import InvalidUsage
+from ._exit import InvalidUsage, one_line
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
@@ -78,6 +80,25 @@ def printable(text: str) -> str:
 
 def print_json(value: object) -> None:
     click.echo(escape_json(json.dumps(value, indent=2, ensure_ascii=False)))
+
+
+@contextmanager
+def result_of_applied_command() -> Iterator[None]:
+    """Turns a failure to show the result into a warning, because a script would repeat a command that had failed."""
+    try:
+        yield
+    except BrokenPipeError:
+        raise  # `execute` reports no failure for it
+    except Exception as error:
+        if isinstance(error, OSError):
+            discard_output()
+        with suppress(OSError):
+            line(f"warning: the command was applied, but its result cannot be shown: {one_line(error)}", err=True)
+
+
+def discard_output() -> None:
+    """Python flushes stdout at its exit, which must not fail again."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def print_json_array(pages: Iterable[Sequence[object]]) -> None:

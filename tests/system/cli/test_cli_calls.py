@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.testing import RaftClusters
 from support.client.cli_calls import Bank
@@ -15,7 +17,7 @@ from support.plugins.leader_failures import Failure
 from support.polling import TIMEOUT
 from support.running.child_environment import environment
 from support.running.cli_runner import answer, failure, raftify_cli
-from support.running.processes import Process
+from support.running.processes import CLI, Process, run_command
 from support.state_machines.stores import KeyValue
 
 
@@ -38,6 +40,21 @@ async def test_a_command_is_called_by_its_name(tmp_path: Path, raft_cluster: Raf
     assert answer(await cli(addrs, "total")) == answer(await cli(addrs, "total", what="query")) == 11
     assert failure(await cli(addrs, "of", "bob"), ExitCode.REJECTED) == "raftify_cli: KeyError: 'bob'\n"
     assert "deposit is a command" in failure(await cli(addrs, "deposit", "ann", what="query"), ExitCode.USAGE)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /dev/full")
+async def test_an_applied_command_succeeds_even_if_its_output_fails(tmp_path: Path, raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(Bank, nodes=1)
+
+    async def call(*arguments: str) -> subprocess.CompletedProcess[str]:
+        command = ["sh", "-c", '"$@" >/dev/full', "sh", *CLI, "call", "--timeout=60", cluster.addrs[1], *arguments]
+        return await asyncio.to_thread(run_command, command, tmp_path)
+
+    done = await call("deposit", "ann")
+    assert done.returncode == 0
+    assert "the command was applied, but its result cannot be shown" in done.stderr
+    assert await cluster.call(Bank.total) == 1
+    assert (await call("total")).returncode != 0
 
 
 async def test_what_changes_is_shown_line_by_line(tmp_path: Path, raft_cluster: RaftClusters, failure: Failure) -> None:

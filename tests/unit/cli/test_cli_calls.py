@@ -6,6 +6,7 @@ import asyncio
 import json
 import subprocess
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import date, datetime, timezone
 from decimal import Decimal
 from pathlib import Path
@@ -16,7 +17,7 @@ import msgspec
 import pytest
 from typing_extensions import NotRequired, TypedDict
 
-from raftify_ffi import Json, RaftTimeout, Replicated, command
+from raftify_ffi import Json, RaftTimeout, Replicated, Since, command
 from raftify_ffi._replicated.codec.annotations import analyze_type
 from raftify_ffi._replicated.codec.type_text import type_of
 from raftify_ffi._replicated.definition.description import MethodDescription, description_of
@@ -81,11 +82,60 @@ def test_the_text_of_a_type_makes_the_same_type(annotation: Any) -> None:
     assert analyze_type(type_of(text)).text == text
 
 
+class Tagged(msgspec.Struct, tag=True, array_like=True):
+    size: int
+
+
+@dataclass(frozen=True)
+class Frozen:
+    size: int
+
+
+class Key(NamedTuple):
+    frozen: Frozen
+
+
+Later = Annotated[Literal["later"], Since(2).values("later")]
+
+
+@pytest.mark.parametrize("exact_keys", [False, True])
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Literal[True], True),
+        (Literal[False, 1, "a"], False),
+        (Literal["a", None], None),
+        (list[Literal["a", None] | None], ["a", None]),
+        (dict[Literal[True, None], int], {True: 1, None: 2}),
+        (Pair | Annotated[int, msgspec.Meta(ge=0)], Pair(1, "a")),
+        (tuple[()] | None, ()),
+        (set[Frozen], {Frozen(1)}),
+        (dict[Key, int], {Key(Frozen(1)): 2}),
+        (Tagged | Frozen, Frozen(1)),
+        (list[Later], []),
+        (dict[str, Later], {}),
+        *((TypedDict("Odd", {name: int, "z": str}), {name: 1, "z": ""}) for name in ("Re: a", 'a "b"', "a\nb", "null")),
+    ],
+)
+def test_the_text_of_a_type_is_enough_to_read_and_write_its_values(
+    annotation: Any, value: Any, exact_keys: bool
+) -> None:
+    kind = type_of(analyze_type(annotation, 1).text, exact_keys=exact_keys)
+    data = msgspec.msgpack.encode(value)
+    assert msgspec.msgpack.encode(msgspec.msgpack.decode(data, type=kind)) == data
+
+
+def test_a_set_may_hold_a_model_with_unset_fields() -> None:
+    data = msgspec.msgpack.encode([{"__unset__": ["size"], "size": 0}])
+    kind = type_of("set[{__unset__?: list[str], size: int}]")
+    assert msgspec.msgpack.encode(msgspec.msgpack.decode(data, type=kind)) == data
+
+
 def test_fields_that_are_sent_without_names_are_a_tuple() -> None:
     assert type_of(analyze_type(Pair).text) == tuple[int, str]
 
 
-@pytest.mark.parametrize("text", ["", "int | ", "list[int", "complex", "int]", '"a', "{a int}", "{a", "int(ge)"])
+@pytest.mark.parametrize("text", ["int | ", "list[int", "complex", "int]", '"a', "{a int}", "{a", "int(ge)"])
 def test_text_that_is_no_type_is_named(text: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         type_of(text)
@@ -118,9 +168,9 @@ def test_text_stays_text_and_numbers_become_numbers(
         ("deposit", ["ann", "1", "-o"], None, "unexpected extra argument '-o'; options must come before ADDR"),
         ("deposit", ["ann"], '{"who": "bob"}', "who is given twice"),
         ("deposit", ["ann"], '{"what": 1}', "unknown argument 'what'"),
-        ("deposit", ["ann"], '{"amount": "1"}', 'amount must be int, not "1"'),
+        ("deposit", ["ann"], '{"amount": "1"}', 'invalid value "1" for amount: Expected `int`, got `str`'),
         ("deposit", ["ann"], "[1]", "expected a JSON object"),
-        ("deposit", ["\udcff"], None, "who must be str, not '\\udcff'"),
+        ("deposit", ["\udcff"], None, "invalid value '\\udcff' for who: "),
     ],
 )
 def test_a_wrong_argument_is_named_with_the_signature(
@@ -129,8 +179,17 @@ def test_a_wrong_argument_is_named_with_the_signature(
     with pytest.raises(CliError) as caught:
         _calls.values_of(methods()[name], arguments, named)
     assert caught.value.code == ExitCode.USAGE
-    assert caught.value.message.startswith("deposit(who: str, amount: int, note: None | str) -> int: ")
+    assert caught.value.message.endswith("; the method is deposit(who: str, amount: int, note: None | str) -> int")
     assert said in caught.value.message
+
+
+@pytest.mark.parametrize(
+    ("points", "cause"), [('[{"x": 1,}]', "trailing comma"), ('[{"x": 1, "label": 2}]', "`$[0].label`")]
+)
+def test_the_cause_of_a_json_error_comes_before_any_type(points: str, cause: str) -> None:
+    with pytest.raises(CliError) as caught:
+        _calls.values_of(methods()["echo"], ["2026-01-02T03:04:05Z", "1", "red", points], None)
+    assert caught.value.message.index(cause) < caught.value.message.index("x: int")
 
 
 def test_a_result_is_json_whatever_is_in_it() -> None:
@@ -167,6 +226,10 @@ async def test_the_methods_of_a_part_are_called_with_its_path(tmp_path: Path, ra
     )
 
 
+#: Its text is also that of a record with two fields.
+Ambiguous = TypedDict("Ambiguous", {"a: b, c": int})
+
+
 class Echo(Replicated):
     @command
     def value(self, value: Json) -> Json:
@@ -175,6 +238,27 @@ class Echo(Replicated):
     @command
     def text(self, text: str) -> str:
         return text
+
+    @command
+    def flags(self, done: Literal[True], kind: Literal["a", None]) -> tuple[Literal[True], Literal["a", None]]:
+        return done, kind
+
+    @command
+    def ambiguous(self) -> Ambiguous:
+        return {"a: b, c": 1}
+
+
+async def test_the_result_of_an_applied_command_is_shown(tmp_path: Path, raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(Echo, nodes=1)
+
+    async def call(*arguments: str) -> Any:
+        return answer(
+            await asyncio.to_thread(raftify_cli, tmp_path, "call", "--timeout=60", cluster.addrs[1], *arguments)
+        )
+
+    assert await call("flags", "true", "a") == [True, "a"]
+    assert await call("flags", "true", "null") == [True, None]
+    assert await call("ambiguous") == {"a: b, c": 1}
 
 
 async def test_a_file_for_a_json_argument_must_hold_json(tmp_path: Path, raft_cluster: RaftClusters) -> None:
@@ -185,7 +269,7 @@ async def test_a_file_for_a_json_argument_must_hold_json(tmp_path: Path, raft_cl
 
     addr = cluster.addrs[1]
     for data in (b"", b"\n", b"// flags\n{}", b"a: 1", b'"open', "{}".encode("utf-16")):
-        assert "value must be" in failure(await call("--file=-", addr, "value", stdin=data), ExitCode.USAGE)
+        assert "for value: " in failure(await call("--file=-", addr, "value", stdin=data), ExitCode.USAGE)
     assert answer(await call("--file=-", addr, "value", stdin=b'"dark"\n')) == "dark"
     assert answer(await call("--file=-", addr, "text", stdin=b"// flags\n")) == "// flags\n"
     assert answer(await call(addr, "value", "dark")) == "dark"
