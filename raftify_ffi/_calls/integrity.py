@@ -18,27 +18,74 @@ from .._model.digests import CheckProgress, RepairStatus, Verification
 from .._model.status import Status
 
 _POLL_INTERVAL_S: Final = 0.05
+#: A leader that cannot apply commands hands over well within this time, if another member can.
+_OBSTACLE_TIMEOUT_S: Final = 10.0
 
 #: Sends the request with a timeout, and returns the library's reply.
 Start = Callable[[Timeout], Awaitable[bytes]]
 Poll = Callable[[Timeout], Awaitable[Status]]
+#: Returns why the request at an index cannot advance, or None if the status shows no reason.
+Obstacle = Callable[[int, Status], str | None]
 
 
-async def _statuses(what: str, start: Start, poll: Poll, timeout: Duration | None) -> AsyncIterator[tuple[int, Status]]:
-    """Starts the request, and then yields the index of its entry with each status, until the timeout."""
+async def _statuses(
+    what: str, start: Start, poll: Poll, obstacle_in: Obstacle, timeout: Duration | None
+) -> AsyncIterator[tuple[int, Status]]:
+    """Starts the request, and then yields the index of its entry with each status, until the timeout. Without one, it
+    ends once an obstacle has persisted.
+    """
     limit, began = seconds(timeout, None), time.monotonic()
     index = json.loads(await start(DEFAULT if limit is None else limit))["index"]
+
+    obstacle = None
+    unblocked_at = time.monotonic()
     while limit is None or (left := began + limit - time.monotonic()) > 0:
         try:
             status = await poll(DEFAULT if limit is None else left)
         except (RaftTimeout, ConnectionFailed):
-            pass  # the node may be restarting, and the cluster continues without it
+            unblocked_at = time.monotonic()  # the node may be restarting, and the cluster continues without it
         else:
             yield index, status
+
+            obstacle = obstacle_in(index, status)
+            if obstacle is None:
+                unblocked_at = time.monotonic()
+            elif limit is None and time.monotonic() - unblocked_at > _OBSTACLE_TIMEOUT_S:
+                break
         await asyncio.sleep(_POLL_INTERVAL_S)
+
+    if obstacle is not None:
+        raise RaftTimeout(f"the {what} at index {index} is waiting, because {obstacle}", committed=True)
     raise RaftTimeout(
         f"the {what} at index {index} did not finish within {limit:g} s; it continues, and the status shows its progress",
         committed=True,
+    )
+
+
+def _obstacle_to_comparison(index: int, status: Status) -> str | None:
+    """A leader starts a requested pass immediately, however large the state is, unless it is held back or in a repair."""
+    running = status.verification.running if status.verification else None
+    has_started = running is not None and running.started_index > index
+    is_expected = status.leader_id is not None and status.commit_index >= index
+    if has_started or not is_expected or status.error is None:
+        return None
+    return f"the leader has not started it, and node {status.node_id} reports: {status.error}"
+
+
+def _obstacle_to_repair(index: int, status: Status) -> str | None:
+    """A member that lacks the active version applies nothing, and so never reaches the repair."""
+    repair, versions = status.repair, status.versions
+    if repair is None or repair.index != index or versions is None:
+        return None
+
+    running = {status.node_id, *(node_id for node_id, peer in status.peers.items() if peer.connected)}
+    awaited = running.intersection(repair.waiting_for)
+    lacking = {node_id for node_id, known in versions.known.items() if known and versions.in_force not in known}
+    if not awaited or not (awaited <= lacking or repair.source in awaited & lacking):
+        return None
+    return (
+        f"nodes {sorted(awaited & lacking)} apply no commands: their application lacks the active version "
+        f"{versions.in_force}. Run one that supports it, and the repair continues"
     )
 
 
@@ -46,7 +93,7 @@ async def verify(
     start: Start, poll: Poll, on_progress: Callable[[CheckProgress], object] | None, timeout: Duration | None
 ) -> Verification:
     reported = None
-    async for index, status in _statuses("comparison", start, poll, timeout):
+    async for index, status in _statuses("comparison", start, poll, _obstacle_to_comparison, timeout):
         found = status.verification
         if found is None or status.commit_index < index:
             continue
@@ -68,7 +115,7 @@ async def repair(
     start: Start, poll: Poll, on_progress: Callable[[RepairStatus], object] | None, timeout: Duration | None
 ) -> RepairStatus:
     reported = None
-    async for index, status in _statuses("repair", start, poll, timeout):
+    async for index, status in _statuses("repair", start, poll, _obstacle_to_repair, timeout):
         found = status.repair
         if found is None or found.index < index:
             continue

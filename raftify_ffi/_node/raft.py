@@ -946,6 +946,7 @@ class Raft(Generic[S]):
 
         Raises:
             MembershipError: A member computes no state digests. The message names it.
+            RaftTimeout: `timeout` has passed. Without one, no member has been able to start the comparison for 10 seconds.
         """
         refuse_inside_store("verify()")
         return await integrity.verify(
@@ -970,6 +971,8 @@ class Raft(Generic[S]):
 
         Raises:
             MembershipError: `source` is not a connected member, or a member does not support repairs.
+            RaftTimeout: `timeout` has passed. Without one, the repair has waited for 10 seconds for members that lack
+                the active version.
         """
         refuse_inside_store("repair()")
         node_id = checked("source", "count", source)

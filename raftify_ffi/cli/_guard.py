@@ -180,7 +180,7 @@ class _ExitRequests:
         self._unasked: set[int] = set()
 
     def note_signal(self, number: int, steps: list[_Process]) -> None:
-        """Call this before the signal is forwarded, because a handler may go on to ignore it."""
+        """Call this before the signal is forwarded, because a handler may then ignore it."""
         self.forwarded.add(number)
         self._reached.update(step.pid for step in steps if self._receives_forwarded(step))
 

@@ -36,6 +36,11 @@ class NodeStatus(Status):
         return msgspec.convert({**defaults, **raw, "raw": raw}, cls, str_keys=True)
 
     @property
+    def is_in_repair(self) -> bool:
+        """Whether the node applies no commands, and takes no ordinary snapshot, until it has finished a repair."""
+        return self.repair is not None and self.repair.phase != "done"
+
+    @property
     def members(self) -> list[int]:
         """The ids of the voters and the learners, in order."""
         return sorted((*self.voters, *self.learners))

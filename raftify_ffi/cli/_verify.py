@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
-from . import _cluster, _differences, _options, _render, _status
-from ._exit import CliError, ExitCode, InvalidUsage
-from ._node_status import NodeStatus
+from .._errors import RaftTimeout
+from . import _cluster, _differences, _options, _render, _stalls, _status
+from ._exit import CliError, ExitCode, InvalidUsage, one_line
+from ._node_status import NodeStatus, node_status
 from ._progress import Progress
 
 if TYPE_CHECKING:
+    from .._client.client import RaftServiceClient
     from .._model.digests import CheckProgress, RepairStatus
+
+T = TypeVar("T")
 
 _BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
 
 _timeout_option = _options.timeout_with_help(
-    "How long to wait for the nodes to answer. The work itself has no time limit."
+    "How long to wait for the nodes to answer. The work itself has no time limit. A cluster that has lost its leader, "
+    f"or is stuck in a command, gets this long too, but at least {_stalls.MIN_PATIENCE_S:g} seconds."
 )
 
 
@@ -29,6 +36,18 @@ def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, NodeStatus]:
     if newest.leader_id is None:
         raise CliError(f"nothing was done: {view.judge()[1]}", ExitCode.UNHEALTHY)
     return view, newest
+
+
+def _follow(addr: str, what: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+    """Makes a call that lasts as long as the cluster works on it."""
+    try:
+        return _cluster.change(
+            addr, timeout, lambda client: _stalls.while_cluster_has_leader(client, what, call(client), timeout)
+        )
+    except RaftTimeout as error:
+        if not error.committed:
+            raise
+        raise CliError(one_line(error), ExitCode.UNHEALTHY) from error  # the call has no timeout, so it was blocked
 
 
 @click.command(short_help="Compare the states of all members now.")
@@ -47,12 +66,18 @@ def verify(addr: str, timeout: float, output: str) -> None:
     if len(newest.members) == 1:
         _render.say(output, "the cluster has one member, so there is nothing to compare", {"equal": True})
         return
+
+    # The other members' time to reply starts only once the leader has hashed a slice.
+    for node_addr, status in view.answers.items():
+        if status is newest:
+            asyncio.run(_stalls.wait_until_caught_up(node_addr, newest, timeout, while_leader=True))
+
     with Progress() as progress:
 
         def show(running: CheckProgress) -> None:
             progress.show(f"comparing states: {running.progress:.0%}, {running.slices} slices")
 
-        result = _cluster.change(addr, timeout, lambda client: client.verify(on_progress=show))
+        result = _follow(addr, "comparison", timeout, lambda client: client.verify(on_progress=show))
     facts = dataclasses.asdict(result)
     differences = [_differences.describe(one) for one in result.differences]
     # A member leaves the pass after its first difference, which needs no second explanation.
@@ -110,8 +135,10 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     if not yes:
         _confirm(newest, source, others)
     # A source that cannot take a snapshot would pause the whole cluster, so find that out first. One that is held
-    # back takes none until the repair has begun.
-    if not is_invalid:
+    # back, or waits for an earlier repair, takes none until this repair has begun.
+    source_status = asyncio.run(node_status(source_addr, timeout))
+    if not is_invalid and not source_status.is_in_repair:
+        asyncio.run(_stalls.wait_until_caught_up(source_addr, source_status, timeout))
         _cluster.change(source_addr, timeout, lambda client: client.snapshot(timeout=None))
     with Progress() as progress:
 
@@ -119,7 +146,7 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
             waiting = f"waiting for {_differences.nodes(status.waiting_for)}" if status.waiting_for else "finishing"
             progress.show(f"repairing at index {status.index}: {status.error or waiting}")
 
-        result = _cluster.change(addr, timeout, lambda client: client.repair(source, on_progress=show))
+        result = _follow(addr, "repair", timeout, lambda client: client.repair(source, on_progress=show))
     _report_repair(result, others, _status.view_of(source_addr, timeout), output)
 
 

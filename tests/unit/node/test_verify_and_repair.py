@@ -8,12 +8,15 @@ from typing import Any
 import pytest
 
 from raftify_ffi import (
+    CheckProgress,
     ConnectionFailed,
     MembershipError,
     RaftTimeout,
     RepairStatus,
+    Role,
     Status,
     Verification,
+    Versions,
 )
 from raftify_ffi._calls import integrity
 from support.polling import TIMEOUT
@@ -45,3 +48,34 @@ async def test_a_repair_whose_node_stops_answering_times_out_as_committed() -> N
     with pytest.raises(RaftTimeout, match="the repair at index 5 did not finish") as caught:
         await integrity.repair(started_at_index_5, poll, None, 0.01)
     assert caught.value.committed
+
+
+def status_with(**fields: Any) -> Status:
+    return Status(1, "a:1", Role.LEADER, leader_id=1, commit_index=6, error="the reason", **fields)
+
+
+@pytest.mark.parametrize(
+    ("wait", "fields", "said"),
+    [
+        (integrity.verify, {"verification": Verification()}, "has not started it, and node 1 reports: the reason"),
+        (integrity.verify, {"verification": Verification(running=CheckProgress(6, 0, 0.0))}, "did not finish within"),
+        (
+            integrity.repair,
+            {"repair": RepairStatus(5, 2, (1,), "backup"), "versions": Versions(1, known={1: (2,)})},
+            r"nodes \[1\] apply no commands",
+        ),
+        (
+            integrity.repair,
+            {"repair": RepairStatus(5, 2, (1,), "backup"), "versions": Versions(1, known={1: (1, 2)})},
+            "did not finish within",
+        ),
+    ],
+)
+async def test_a_timeout_blames_a_nodes_error_only_if_that_blocks_the_work(
+    wait: Any, fields: dict[str, Any], said: str
+) -> None:
+    async def poll(timeout: object) -> Status:
+        return status_with(**fields)
+
+    with pytest.raises(RaftTimeout, match=said):
+        await wait(started_at_index_5, poll, None, 0.3)
