@@ -296,18 +296,19 @@ fn time_of_calls(world: &mut World, node: u64, count: usize, timeout: u64) -> u6
 }
 
 #[test]
-fn s39_a_burst_after_idle_time_takes_one_more_round_trip() {
+fn s39_a_burst_after_idle_time_takes_a_round_trip_for_each_step_of_the_ramp() {
     let round_trip = 80 * MILLI;
     for node in [1, 2] {
         let mut world = started(round_trip);
         burst_time(&mut world, node, 1, DEFAULT_DEADLINE);
         let single = burst_time(&mut world, node, 1, DEFAULT_DEADLINE);
-        for count in [17, 500, 1000, 100] {
+        for (count, further_steps) in [(17, 1), (500, 3), (1000, 3), (100, 2)] {
             let time = burst_time(&mut world, node, count, DEFAULT_DEADLINE);
-            assert!(time < single + round_trip * 3 / 2, "{count} calls on node {node}: {time} µs, one: {single} µs");
+            let limit = single + further_steps * round_trip + round_trip / 2;
+            assert!(time < limit, "{count} calls on node {node}: {time} µs, one: {single} µs");
         }
 
-        // This deadline leaves no time for it.
+        // This deadline leaves no time for the ramp.
         burst_time(&mut world, node, 100, single + round_trip * 3 / 4);
     }
 }

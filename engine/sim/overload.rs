@@ -254,6 +254,29 @@ fn s39_a_burst_that_turns_costly_is_admitted_only_up_to_the_ramp() {
     assert!(backlogs[15..].iter().all(|count| count * COST < SECOND), "{backlogs:?}");
 }
 
+/// A resumed import begins with commands that find their work done.
+#[test]
+fn s39_a_short_cheap_start_of_a_burst_lets_in_few_costly_commands_on_any_link() {
+    for round_trip in [MILLI, 30 * MILLI, 150 * MILLI] {
+        for cheap_count in [16, 20, 40] {
+            let mut profile = profile();
+            profile.delay = (round_trip / 2, round_trip / 2 + MILLI);
+            let (mut world, [leader, ..]) = cluster(profile);
+            for number in 0..500 {
+                propose(&mut world, leader, if number < cheap_count { 10 } else { COST }, None);
+            }
+
+            let mut peak_backlog = 0;
+            for _ in 0..80 {
+                world.run_for(SECOND / 10);
+                let positions = core(&world, leader).positions();
+                peak_backlog = peak_backlog.max(positions.last - positions.applied);
+            }
+            assert!((17..=80).contains(&peak_backlog), "{round_trip} µs, {cheap_count} cheap: {peak_backlog}");
+        }
+    }
+}
+
 fn stop(world: &mut World, node: u64) -> Token {
     world.ask_by(node, Op::Stop, None, |core, token| core.prepare_stop(token, Some(20 * SECOND))).unwrap()
 }

@@ -11,11 +11,8 @@ use crate::types::request::{Group, NO_GROUP};
 
 /// The next slice is admitted once less than this many are unapplied.
 const REFILL_SLICES: f64 = 1.4;
-/// A command is exempt from the ramp if its timeout is shorter than this many batches, which a trial could use up.
-const RAMP_BATCHES: u64 = 4;
-/// A trial lifts the window only if each further step of the ramp would wait this long. The commands behind a trial
-/// may be costlier than it, so that risk must save a noticeable time.
-const MIN_SAVED_WAIT_US: Micros = 20_000;
+/// A command is exempt from the ramp if its timeout is shorter than this many batches, which the ramp could use up.
+const RAMP_BATCHES: u64 = 8;
 /// An admitted command must meet its deadline even if the work takes this much longer than estimated.
 const SAFETY_FACTOR: f64 = 1.5;
 /// Renewals go first until their recent work reaches this, which is about half of the capacity.
@@ -27,7 +24,6 @@ const USAGE_STEP: Work = 20_000.0;
 #[derive(Clone, Copy)]
 pub(crate) struct Candidate {
     pub caller: Caller,
-    pub arrived_at: Micros,
     /// The time that it had when it reached the leader, and the time that it has left.
     pub timeout: Option<Micros>,
     pub time_left: Option<Micros>,
@@ -53,23 +49,10 @@ pub(crate) enum Turn {
     Heavy(u64),
 }
 
-/// The room in one window of the ramp.
-#[derive(Clone, Copy)]
-struct Window {
-    room: f64,
-    trial_passed_at: Micros,
-}
-
-impl Window {
-    fn holds_back(self, command: Candidate) -> bool {
-        self.room <= 0.0 && command.arrived_at >= self.trial_passed_at
-    }
-}
-
 struct CallerRoom {
     cost: Work,
     usage: Work,
-    window: Window,
+    window_room: f64,
     /// The group of the last command that has taken room.
     group: Group,
 }
@@ -82,7 +65,8 @@ pub(crate) struct Allowance<'a> {
     work_room: Work,
     /// The number of commands that the majority has room for.
     majority_room: f64,
-    window: Window,
+    /// The number of commands that the ramp's window for all callers has room for.
+    window_room: f64,
     callers: BTreeMap<Caller, CallerRoom>,
 }
 
@@ -94,7 +78,7 @@ impl AdmissionControl {
             ahead: if self.is_leader_slow { 0.0 } else { self.backlog.unapplied_work - self.excused_work },
             work_room: self.work_room(),
             majority_room: self.majority_room(last_index),
-            window: self.window(Some(&self.backlog.total)),
+            window_room: self.window_room(Some(&self.backlog.total)),
             callers: BTreeMap::new(),
         }
     }
@@ -121,15 +105,12 @@ impl AdmissionControl {
         }
     }
 
-    fn window(&self, traffic: Option<&Traffic>) -> Window {
-        let room = match traffic {
+    fn window_room(&self, traffic: Option<&Traffic>) -> f64 {
+        match traffic {
             _ if self.is_leader_slow || self.excused_work > 0.0 => f64::INFINITY,
             Some(traffic) => traffic.window_room(self.now, self.ramp_period()),
             None => window_after(0.0),
-        };
-        let wait = self.backlog.commit_latency.get().saturating_add(self.meter.application_wait());
-        let tried = traffic.filter(|_| wait >= MIN_SAVED_WAIT_US);
-        Window { room, trial_passed_at: tried.map_or(0, |traffic| traffic.ramp.trial_passed_at) }
+        }
     }
 }
 
@@ -159,13 +140,13 @@ impl Allowance<'_> {
             let room = self.room_of(command.caller);
             let cost = room.cost;
             room.usage += cost;
-            room.window.room -= 1.0;
+            room.window_room -= 1.0;
             room.group = command.group;
 
             self.ahead += cost;
             self.work_room -= cost;
             self.majority_room -= 1.0;
-            self.window.room -= 1.0;
+            self.window_room -= 1.0;
         }
         decision
     }
@@ -178,8 +159,8 @@ impl Allowance<'_> {
     }
 
     fn decide(&mut self, command: Candidate) -> Decision {
-        let Candidate { caller, timeout, time_left, group, .. } = command;
-        let CallerRoom { cost, window, group: last_group, .. } = *self.room_of(caller);
+        let Candidate { caller, timeout, time_left, group } = command;
+        let CallerRoom { cost, window_room, group: last_group, .. } = *self.room_of(caller);
         if group != NO_GROUP && last_group == group {
             return Decision::Admit;
         }
@@ -194,9 +175,9 @@ impl Allowance<'_> {
         let may_be_late = self.may_be_late(time_left, cost);
         let ramps = timeout.is_none_or(|timeout| timeout >= self.control.batch_delay().saturating_mul(RAMP_BATCHES));
 
-        if self.is_used_up() || may_be_late || (ramps && self.window.holds_back(command)) {
+        if self.is_used_up() || may_be_late || (ramps && self.window_room <= 0.0) {
             Decision::AllWait
-        } else if ramps && window.holds_back(command) {
+        } else if ramps && window_room <= 0.0 {
             Decision::CallerWaits
         } else {
             Decision::Admit
@@ -208,7 +189,7 @@ impl Allowance<'_> {
         self.callers.entry(caller).or_insert_with(|| CallerRoom {
             cost: control.backlog.cost(caller),
             usage: control.backlog.usage(control.now, caller),
-            window: control.window(control.backlog.traffic(caller)),
+            window_room: control.window_room(control.backlog.traffic(caller)),
             group: NO_GROUP,
         })
     }

@@ -70,8 +70,6 @@ struct Run {
     cost: Work,
     /// The caller's unapplied commands before the first entry, when that was logged.
     ahead: u64,
-    /// Whether its append has filled a window of the ramp.
-    is_trial: bool,
 }
 
 impl Run {
@@ -122,29 +120,25 @@ impl Backlog {
         self.callers.values_mut().for_each(|traffic| traffic.usage = RecentSum::default());
     }
 
-    /// Records the commands of one append, with their indexes. `period` is that of the ramp.
-    pub fn logged(&mut self, now: Micros, period: Micros, commands: impl Iterator<Item = (u64, Caller)>) {
-        let earlier_runs = self.unapplied.len();
-        let mut fills_window = false;
+    /// Records the commands of one append, with their indexes.
+    pub fn logged(&mut self, now: Micros, commands: impl Iterator<Item = (u64, Caller)>) {
         let mut commands = commands.peekable();
         let mut append = Append { last_index: 0, at: now, work: 0.0 };
         while let Some((first_index, caller)) = commands.next() {
             let ahead = self.traffic(caller).map_or(0, |traffic| traffic.unapplied_count);
-            let mut run = Run { caller, first_index, count: 1, cost: self.cost(caller), ahead, is_trial: false };
+            let mut run = Run { caller, first_index, count: 1, cost: self.cost(caller), ahead };
             while commands.next_if_eq(&(first_index.saturating_add(run.count), caller)).is_some() {
                 run.count = run.count.saturating_add(1);
             }
 
             for traffic in [self.callers.entry(caller).or_default(), &mut self.total] {
                 traffic.logged(now, run.count, run.work());
-                fills_window |= traffic.window_room(now, period) <= 0.0;
             }
             self.unapplied.push_back(run);
             append.last_index = first_index.saturating_add(run.count).saturating_sub(1);
             append.work += run.work();
         }
 
-        self.unapplied.iter_mut().skip(earlier_runs).for_each(|run| run.is_trial = fills_window);
         if append.last_index > 0 {
             self.unapplied_work += append.work;
             self.uncommitted_work += append.work;
@@ -192,9 +186,6 @@ impl Backlog {
                 traffic.applied(now, run.count, share);
                 if is_expected {
                     traffic.ramp.widen(now, period, run.count, depth);
-                }
-                if is_expected && run.is_trial {
-                    traffic.ramp.trial_passed_at = now;
                 }
             }
         }

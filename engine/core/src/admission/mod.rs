@@ -153,12 +153,11 @@ impl AdmissionControl {
 
     /// Records the commands of one append, with their indexes.
     pub fn logged(&mut self, now: Micros, commands: impl Iterator<Item = (u64, Caller, Group)>) {
-        let period = self.ramp_period();
         let commands = commands.map(|(index, caller, group)| {
             self.groups.record(caller, group, Ok(()));
             (index, caller)
         });
-        self.backlog.logged(now, period, commands);
+        self.backlog.logged(now, commands);
     }
 
     /// Admits all commands for a while. Otherwise a member whose commands cannot wait would take all the room.

@@ -140,7 +140,7 @@ impl Core {
         if let Some((first, _)) = at {
             let now = self.local.now;
             let command =
-                |(index, proposal)| forwarded_candidate(from, proposal, now).map(|it| (index, it.caller, it.group));
+                |(index, proposal)| forwarded_candidate(from, proposal).map(|it| (index, it.caller, it.group));
             self.prepare.admission.logged(now, (first..).zip(&forward.proposals).filter_map(command));
             self.commit_coalescer.note_proposer(&self.consensus, from, first.saturating_add(count).saturating_sub(1));
         }

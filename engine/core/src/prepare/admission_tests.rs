@@ -141,7 +141,7 @@ fn s39_copies_of_a_waiting_or_logged_command_share_one_entry() {
 }
 
 #[test]
-fn s39_with_short_round_trips_a_burst_that_turns_costly_after_its_trial_is_not_logged_whole() {
+fn s39_a_burst_that_turns_costly_after_its_first_window_is_not_logged_whole() {
     let mut leader = Leader::new(1);
     let client = Account::default();
     leader.free_count = 16 + 20;
@@ -156,7 +156,7 @@ fn s39_with_short_round_trips_a_burst_that_turns_costly_after_its_trial_is_not_l
 }
 
 #[test]
-fn s39_with_short_round_trips_a_small_burst_takes_few_batches() {
+fn s39_a_small_burst_takes_few_batches() {
     for (count, batch_count) in [(16, 1), (90, 2), (400, 3), (1000, 4)] {
         let (mut leader, client) = (Leader::new(1), Account::default());
         leader.free_count = usize::MAX;
@@ -172,7 +172,7 @@ fn s39_with_short_round_trips_a_small_burst_takes_few_batches() {
 }
 
 #[test]
-fn s39_a_burst_waits_only_twice_for_a_busy_application() {
+fn s39_a_burst_waits_for_a_busy_application_once_in_each_step_of_the_ramp() {
     let (mut leader, client) = (Leader::new(1), Account::default());
     leader.busy_period = Some(SECOND / 10);
     leader.send_plain(&client, 1..2, None);
@@ -182,7 +182,7 @@ fn s39_a_burst_waits_only_twice_for_a_busy_application() {
     leader.send_plain(&client, 100..600, Some(5 * SECOND));
     leader.run_for(2 * SECOND);
     assert!((100..600).all(|token| leader.index(token).is_some()));
-    assert_eq!(leader.batch_count, 2);
+    assert_eq!(leader.batch_count, 4);
 }
 
 #[test]

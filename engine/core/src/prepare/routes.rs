@@ -184,7 +184,7 @@ impl PrepareStep {
             count: proposals.len() as u64,
             bytes: sizes.clone().sum(),
             sizes,
-            commands: proposals.iter().filter_map(|proposal| forwarded_candidate(from, proposal, local.now)),
+            commands: proposals.iter().filter_map(|proposal| forwarded_candidate(from, proposal)),
             has_retry: proposals.iter().any(|it| it.place.is_some_and(|place| place.retry)),
             has_member_group: proposals.iter().any(|it| Source::of(it).member_group().is_some()),
         };

@@ -87,7 +87,7 @@ impl Selection<'_> {
         }
 
         let time_left = end.map(|end| end.saturating_sub(self.now));
-        let candidate = Candidate { caller, arrived_at: arrival.at, timeout: arrival.timeout, time_left, group };
+        let candidate = Candidate { caller, timeout: arrival.timeout, time_left, group };
         let is_too_late = match self.control.groups.decision(caller, group) {
             Some(decision) => decision.is_err(),
             None if is_exempt => false,

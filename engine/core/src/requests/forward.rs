@@ -109,10 +109,10 @@ pub(crate) fn check_forwarded_size(local: &Local, size: u64) -> Result<()> {
 }
 
 /// Describes a command from the node `from` for admission. Other proposals need none.
-pub(crate) fn forwarded_candidate(from: NodeId, proposal: &ForwardedProposal, now: Micros) -> Option<Candidate> {
+pub(crate) fn forwarded_candidate(from: NodeId, proposal: &ForwardedProposal) -> Option<Candidate> {
     EntryKind::from_number(proposal.kind).filter(|kind| kind.is_command())?;
     let session = proposal.place.map(|place| place.session);
-    Some(Source::of(proposal).candidate(from, session, now, proposal.timeout()))
+    Some(Source::of(proposal).candidate(from, session, proposal.timeout()))
 }
 
 impl Forwards {

@@ -57,14 +57,8 @@ impl Source {
     }
 
     /// Describes a command that has just reached the leader.
-    pub fn candidate(self, node: NodeId, session: Option<u64>, now: Micros, timeout: Option<Micros>) -> Candidate {
-        Candidate {
-            caller: self.caller(node, session),
-            arrived_at: now,
-            timeout,
-            time_left: timeout,
-            group: self.group,
-        }
+    pub fn candidate(self, node: NodeId, session: Option<u64>, timeout: Option<Micros>) -> Candidate {
+        Candidate { caller: self.caller(node, session), timeout, time_left: timeout, group: self.group }
     }
 }
 
@@ -100,7 +94,7 @@ impl Pending {
             Operation::InOwnSession(command) => command.name.map(|(session, _)| session),
             _ => return None,
         };
-        Some(self.source.candidate(node, session, now, self.time_left(now)))
+        Some(self.source.candidate(node, session, self.time_left(now)))
     }
 
     /// Whether only the time that is reserved for an answer is left.
