@@ -1,8 +1,9 @@
 //! Scenarios for doubtful rejections (S17, divergence). `RAFTIFY_SIM_SEEDS` sets the number of their seeds too.
 
-use raftify_core::types::request::Request;
+use raftify_core::types::request::{MemberChange, Request};
 use raftify_core::{Committed, Error, ErrorCode, Rng};
 
+use crate::restarts::ask;
 use crate::sim::act::Act;
 use crate::sim::client_state::Op;
 use crate::sim::draws::Draws;
@@ -58,6 +59,45 @@ fn error_of(world: &mut World, id: u64) -> Error {
 
 fn snapshot_index(world: &World, id: u64) -> u64 {
     world.hosts[&id].life.as_ref().unwrap().core.snapshot().map_or(0, |meta| meta.index)
+}
+
+/// Makes every running process reject commands, until one rejection is confirmed and in their snapshots.
+fn confirm_rejection(world: &mut World) {
+    let running = world.alive();
+    close_connections(world, &running);
+    let leader = world.settle_among(&running);
+    assert_eq!(error_of(world, leader).code, ErrorCode::ApplyFailed);
+
+    world.run_for(SECOND / 10);
+    let snapshots: Vec<_> =
+        running.iter().map(|id| world.ask(*id, Op::Other, Request::Snapshot, None).unwrap()).collect();
+    assert!(world.run_until_so(40 * SECOND, |w| snapshots.iter().all(|token| matches!(w.result(*token), Some(Ok(_))))));
+}
+
+/// Replaces a process by one in which commands succeed.
+fn replace_process(world: &mut World, id: u64) {
+    world.kill(id, false);
+    restart(world, id, false);
+    world.hosts.get_mut(&id).unwrap().store.may_diverge = true;
+    world.settle_among(&world.alive());
+    world.run_for(SECOND);
+}
+
+fn reopen_connections(world: &mut World) {
+    world.hosts.values_mut().for_each(|host| host.store.is_closed = false);
+}
+
+/// Returns the nodes that are running some time after a command was proposed at this one.
+fn survivors_of_command(world: &mut World, id: u64) -> Vec<u64> {
+    propose(world, id);
+    world.run_for(5 * SECOND);
+    world.alive()
+}
+
+fn change_member(world: &mut World, via: u64, change: MemberChange) {
+    let token = world.ask(via, Op::Change, Request::ChangeMembers(vec![change]), Some(5 * SECOND)).unwrap();
+    world.outcome(token).unwrap();
+    world.run_for(SECOND);
 }
 
 /// Has callers of every kind send commands to random nodes, with cancellations and snapshots in between.
@@ -214,6 +254,122 @@ fn s17_a_voter_that_missed_a_confirmed_rejection_stops_no_other() {
         world.run_for(10 * MILLI);
     }
     assert_eq!(world.alive(), world.others(absent));
+}
+
+#[test]
+fn s17_a_restarted_minority_does_not_refute_a_rejection_that_was_confirmed_before() {
+    // The member at position 0 leads.
+    let cases: [(u64, &[usize]); 5] = [(3, &[0]), (3, &[1]), (5, &[1]), (5, &[1, 2]), (5, &[0, 1])];
+    for seed in seeds(2) {
+        for (count, positions) in cases {
+            let mut profile = Profile::quiet(count);
+            (profile.duplicates, profile.reorder) = (0.05, 0.05);
+            let (mut world, members) = cluster(seed, profile);
+            confirm_rejection(&mut world);
+
+            let restarted: Vec<u64> = positions.iter().map(|position| members[*position]).collect();
+            restarted.iter().for_each(|id| replace_process(&mut world, *id));
+            let others: Vec<u64> = (1..=count).filter(|id| !restarted.contains(id)).collect();
+
+            // The restarted voters answer first.
+            world.hosts.get_mut(&others[1]).unwrap().slow_machine = (200 * MILLI, world.now + SECOND);
+            assert_eq!(error_of(&mut world, others[0]).committed, Committed::Unknown);
+            world.run_for(5 * SECOND);
+            assert_eq!(world.alive(), others, "seed {seed}, {positions:?} of {count}");
+            assert_eq!(error_of(&mut world, others[0]).code, ErrorCode::ApplyFailed);
+        }
+    }
+}
+
+#[test]
+fn s17_a_restarted_voter_that_leads_is_outvoted_too() {
+    let (mut world, members) = cluster(7, Profile::quiet(3));
+    confirm_rejection(&mut world);
+    replace_process(&mut world, members[1]);
+    ask(&mut world, members[0], Request::TransferLeader(Some(members[1]))).unwrap();
+
+    assert_eq!(survivors_of_command(&mut world, members[0]), world.others(members[1]));
+}
+
+#[test]
+fn s17_a_voter_that_was_down_during_a_confirmed_rejection_and_gets_a_snapshot_stops_no_other() {
+    let mut profile = Profile::quiet(3);
+    profile.config.trailing_entries = 0;
+    let (mut world, members) = cluster(7, profile);
+    let absent = members[2];
+    world.kill(absent, false);
+    confirm_rejection(&mut world);
+
+    restart(&mut world, absent, false);
+    world.hosts.get_mut(&absent).unwrap().store.may_diverge = true;
+    world.run_for(5 * SECOND);
+    assert!(snapshot_index(&world, absent) > 0);
+
+    assert_eq!(survivors_of_command(&mut world, members[0]), world.others(absent));
+}
+
+#[test]
+fn s17_a_restarted_learner_stops_no_voter_before_or_after_its_promotion() {
+    for is_promoted in [false, true] {
+        let (mut world, members) = cluster(7, Profile::quiet(3));
+        let learner = members[2];
+        change_member(&mut world, members[0], MemberChange::Demote { id: learner });
+        confirm_rejection(&mut world);
+
+        replace_process(&mut world, learner);
+        if is_promoted {
+            change_member(&mut world, members[0], MemberChange::Promote { id: learner });
+        }
+        assert_eq!(survivors_of_command(&mut world, members[0]), world.others(learner));
+    }
+}
+
+#[test]
+fn s17_a_rolling_restart_after_a_confirmed_rejection_stops_only_the_old_processes_that_are_outvoted() {
+    for (count, restarted_count) in [(3, 2), (3, 3), (5, 3), (5, 5)] {
+        let (mut world, _) = cluster(7, Profile::quiet(count));
+        confirm_rejection(&mut world);
+        let restarted: Vec<u64> = (1..=restarted_count).collect();
+        restarted.iter().for_each(|id| replace_process(&mut world, *id));
+        assert_eq!(survivors_of_command(&mut world, 1), restarted);
+
+        (restarted_count + 1..=count).for_each(|id| restart(&mut world, id, false));
+        let token = propose(&mut world, 1);
+        world.outcome(token).unwrap();
+        finish(&mut world);
+    }
+}
+
+#[test]
+fn s17_a_witness_of_the_last_confirmed_rejection_refutes_a_majority_with_closed_connections() {
+    for was_restarted in [false, true] {
+        let (mut world, members) = cluster(7, Profile::quiet(3));
+        let spared = members[1];
+        confirm_rejection(&mut world);
+        if was_restarted {
+            replace_process(&mut world, spared);
+            confirm_rejection(&mut world);
+        }
+        reopen_connections(&mut world);
+
+        let closed = world.others(spared);
+        close_connections(&mut world, &closed);
+        assert_eq!(survivors_of_command(&mut world, spared), [spared]);
+
+        closed.iter().for_each(|id| restart(&mut world, *id, false));
+        finish(&mut world);
+    }
+}
+
+#[test]
+fn s17_a_restart_without_an_earlier_rejection_does_not_let_closed_connections_win() {
+    let (mut world, members) = cluster(7, Profile::quiet(3));
+    let spared = members[1];
+    replace_process(&mut world, spared);
+
+    let closed = world.others(spared);
+    close_connections(&mut world, &closed);
+    assert_eq!(survivors_of_command(&mut world, spared), [spared]);
 }
 
 #[test]

@@ -28,7 +28,8 @@ class Orders:
         if data == b"invalid":
             raise ValueError("not an order")
         try:
-            self.connect()
+            if data != b"note":
+                self.connect()
         except sqlite3.Error:
             if data == b"refuse":
                 raise Refused("try later", code="closed") from None
@@ -150,6 +151,33 @@ async def test_a_rejection_that_recurs_after_a_restart_outvotes_the_success(tmp_
             await leader.wait()
         for node_id in stores:
             assert await cluster.rafts[node_id].read(lambda orders: orders.indexes) == []
+
+
+async def test_a_restarted_node_does_not_stop_the_nodes_on_which_a_command_has_been_failing(tmp_path):
+    async with cluster_of(tmp_path, DurableOrders(), DurableOrders(), DurableOrders()) as cluster:
+        leader, follower, restarted = await cluster.leader_and_followers()
+        for raft in (leader, follower, restarted):
+            raft.store.is_closed = True
+        for raft in (leader, follower):
+            with pytest.raises(ApplyError, match="closed database"):
+                await raft.propose(b"order")
+
+        # The new process opens a connection, and continues after the rejected commands.
+        await leader.propose(b"note")
+        await restarted.read(lambda _: None)
+        await restarted.close()
+        restarted.store.is_closed = False
+        await cluster.start({restarted.node_id: restarted.store})
+        await cluster.leader_and_followers()
+
+        with pytest.raises(RaftError) as caught:
+            await leader.propose(b"order")
+        assert caught.value.committed is None
+
+        with pytest.raises(StateDiverged, match="a majority"):
+            await cluster.rafts[restarted.node_id].wait()
+        for raft in (leader, follower):
+            assert await raft.propose(b"note") == b"stored"
 
 
 async def test_a_command_that_fails_on_every_node_is_rejected_with_its_own_error(tmp_path):

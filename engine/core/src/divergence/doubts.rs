@@ -7,12 +7,14 @@
 //!        └─► undecided   other code applied it, or the time is up       the caller gets an unknown outcome
 //! ```
 //!
+//! A majority's rejection is also undecided if only processes that started after the last confirmed one applied the command.
+//!
 //! An open doubt is left out of the comparison of outcomes, so it outvotes no node. No snapshot includes it, so a restart
 //! applies the command again. The members ask each other in their reports, because the leader may be the one that stops.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::votes::{self, Verdict, Vote, MAX_QUESTIONS};
+use super::votes::{self, Verdict, Vote, Witnesses, MAX_QUESTIONS};
 use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
@@ -56,6 +58,7 @@ pub(crate) struct Doubts {
     recurring_upto: u64,
     /// The end of the log at this start.
     start_index: u64,
+    witnesses: Witnesses,
 }
 
 fn ticks(local: &Local, count: u64) -> Micros {
@@ -72,6 +75,7 @@ impl Doubts {
             snapshot_delays: VecDeque::new(),
             recurring_upto: stopped_at.unwrap_or(0),
             start_index,
+            witnesses: Witnesses::default(),
         }
     }
 
@@ -134,13 +138,16 @@ impl Doubts {
         digest: &ResultDigest,
     ) -> Option<(u64, Verdict)> {
         let Doubt { index, raised_at } = *self.open.front()?;
-        let votes = votes::collect(local, peers, digest, index);
+        let votes = votes::collect(local, peers, digest, &self.witnesses, index);
         let is_majority = |others: &[NodeId]| consensus.is_majority(|id| id == local.id || others.contains(&id));
         let deadline = raised_at.saturating_add(ticks(local, MAX_OPEN_TICKS));
         let must_end = self.clock >= deadline || self.open.len() > MAX_OPEN_DOUBTS;
         let verdict = votes::decide(&votes, self.is_refutable(local, index), is_majority);
         let verdict = verdict.or(must_end.then_some(Verdict::Undecided))?;
         self.open.pop_front();
+        if verdict == Verdict::Confirmed {
+            self.witnesses = Witnesses::of_confirmation(local, peers, &votes);
+        }
 
         // An unreachable voter may have acknowledged the command.
         let until = match votes.values().any(|vote| *vote == Vote::Unreachable) {

@@ -19,6 +19,8 @@ pub(super) enum Vote {
     Rejected,
     /// It succeeded with the same code, and after the same outcomes.
     Applied,
+    /// The same, but in a process that is no [witness](Witnesses) of the last confirmed rejection.
+    AppliedInNewProcess,
     /// It succeeded, but other code or an earlier difference may explain that.
     AppliedOtherwise,
     /// It cannot apply the command, or does not know its outcome.
@@ -38,6 +40,30 @@ pub(crate) enum Verdict {
     Undecided,
 }
 
+/// The processes that were running when this node last saw a rejection confirmed.
+///
+/// A command can leave each process unable to apply the next one, as by shutting down an executor. A newer process then
+/// succeeds only because it is new, which is no evidence against a majority.
+#[derive(Default)]
+pub(super) struct Witnesses {
+    /// The start number of each member. `None` until a rejection is confirmed.
+    starts: Option<BTreeMap<NodeId, u64>>,
+}
+
+impl Witnesses {
+    /// A voter that abstains is left out, because it may have started from a snapshot after the command.
+    pub fn of_confirmation(local: &Local, peers: &PeerTable, votes: &BTreeMap<NodeId, Vote>) -> Self {
+        let members = local.cluster.member_ids().filter(|id| votes.get(id) != Some(&Vote::Abstains));
+        let starts = members.filter_map(|id| Some((id, peers.report(id)?.start)));
+        Witnesses { starts: Some(starts.collect()) }
+    }
+
+    fn is_new_process(&self, peers: &PeerTable, voter: NodeId) -> bool {
+        let start = peers.report(voter).map(|report| report.start);
+        self.starts.as_ref().is_some_and(|starts| starts.get(&voter).copied() != start)
+    }
+}
+
 /// Returns `None` while a later vote may decide. `is_majority` tells whether these voters and this node are one.
 pub(super) fn decide(
     votes: &BTreeMap<NodeId, Vote>,
@@ -45,28 +71,44 @@ pub(super) fn decide(
     is_majority: impl Fn(&[NodeId]) -> bool,
 ) -> Option<Verdict> {
     let has = |vote| votes.values().any(|it| *it == vote);
+    let is_majority_with = |kinds: &[Vote]| {
+        let voters = votes.iter().filter(|(_, vote)| kinds.contains(vote));
+        is_majority(&voters.map(|(id, _)| *id).collect::<Vec<_>>())
+    };
+
+    let majority_may_reject = is_majority_with(&[Vote::Rejected, Vote::Pending]);
+    let is_contradicted = has(Vote::Applied) || (has(Vote::AppliedInNewProcess) && !majority_may_reject);
     // An older member would keep its own rejection, and could outvote the nodes that are left.
-    if is_refutable && has(Vote::Applied) && !has(Vote::OlderRelease) {
+    if is_refutable && is_contradicted && !has(Vote::OlderRelease) {
         return Some(Verdict::Refuted);
     }
     if has(Vote::Pending) {
         return None;
     }
-    if has(Vote::Applied) || has(Vote::AppliedOtherwise) {
+    if has(Vote::Applied) || has(Vote::AppliedInNewProcess) || has(Vote::AppliedOtherwise) {
         return Some(Verdict::Undecided);
     }
 
-    let supporters = votes.iter().filter(|(_, vote)| matches!(vote, Vote::Rejected | Vote::OlderRelease));
-    if is_majority(&supporters.map(|(id, _)| *id).collect::<Vec<_>>()) {
+    if is_majority_with(&[Vote::Rejected, Vote::OlderRelease]) {
         return Some(Verdict::Confirmed);
     }
     (!has(Vote::Unreachable)).then_some(Verdict::Undecided)
 }
 
 /// Returns the other voters' votes on the command at `index`.
-pub(super) fn collect(local: &Local, peers: &PeerTable, digest: &ResultDigest, index: u64) -> BTreeMap<NodeId, Vote> {
+pub(super) fn collect(
+    local: &Local,
+    peers: &PeerTable,
+    digest: &ResultDigest,
+    witnesses: &Witnesses,
+    index: u64,
+) -> BTreeMap<NodeId, Vote> {
+    let vote = |voter| match vote_of(local, peers, digest, voter, index) {
+        Vote::Applied if witnesses.is_new_process(peers, voter) => Vote::AppliedInNewProcess,
+        vote => vote,
+    };
     let voters = local.cluster.voters.iter().chain(&local.cluster.voters_outgoing);
-    voters.filter(|id| **id != local.id).map(|id| (*id, vote_of(local, peers, digest, *id, index))).collect()
+    voters.filter(|id| **id != local.id).map(|id| (*id, vote(*id))).collect()
 }
 
 fn vote_of(local: &Local, peers: &PeerTable, digest: &ResultDigest, voter: NodeId, index: u64) -> Vote {
@@ -122,7 +164,9 @@ pub(crate) fn answers(local: &Local, digest: &ResultDigest, last_applicable: u64
 #[cfg(test)]
 mod tests {
     use super::Verdict::{Confirmed, Refuted, Undecided};
-    use super::Vote::{Abstains, Applied, AppliedOtherwise, OlderRelease, Pending, Rejected, Unreachable};
+    use super::Vote::{
+        Abstains, Applied, AppliedInNewProcess, AppliedOtherwise, OlderRelease, Pending, Rejected, Unreachable,
+    };
     use super::*;
 
     fn verdict(votes: &[Vote], is_refutable: bool) -> Option<Verdict> {
@@ -147,6 +191,24 @@ mod tests {
             (&[Rejected, AppliedOtherwise], Some(Undecided)),
             (&[OlderRelease, Applied], Some(Undecided)),
             (&[Abstains, Abstains], Some(Undecided)),
+        ] {
+            assert_eq!(verdict(votes, true), expected, "{votes:?}");
+        }
+    }
+
+    #[test]
+    fn s17_a_new_process_refutes_only_a_minority() {
+        for (votes, expected) in [
+            (&[Rejected, AppliedInNewProcess][..], Some(Undecided)),
+            (&[Pending, AppliedInNewProcess], None),
+            (&[Rejected, Rejected, AppliedInNewProcess, AppliedInNewProcess], Some(Undecided)),
+            (&[Rejected, Rejected, Unreachable, AppliedInNewProcess], Some(Undecided)),
+            (&[OlderRelease, AppliedInNewProcess], Some(Undecided)),
+            (&[AppliedInNewProcess], Some(Refuted)),
+            (&[AppliedInNewProcess, AppliedInNewProcess], Some(Refuted)),
+            (&[Unreachable, AppliedInNewProcess], Some(Refuted)),
+            (&[Pending, AppliedInNewProcess, AppliedInNewProcess, AppliedInNewProcess], Some(Refuted)),
+            (&[Rejected, Rejected, Applied, AppliedInNewProcess], Some(Refuted)),
         ] {
             assert_eq!(verdict(votes, true), expected, "{votes:?}");
         }
