@@ -204,6 +204,10 @@ impl Forwards {
         if self.sent.values().any(|sent| sent.needs_resend && sent.message.term == term) {
             return;
         }
+        // A client's next command must not pass one that waits for the next tick (S39, admission).
+        if requests.has_put_off_session_command() {
+            return;
+        }
         while !requests.unsent.is_empty() {
             let mut proposals = Vec::new();
             let mut bytes = 0u64;
@@ -324,6 +328,11 @@ impl Requests {
     /// Whether the request is on its way to the leader of this term.
     pub(crate) fn is_forwarded(&self, request: u64, term: u64) -> bool {
         self.pending.get(request).is_some_and(|pending| pending.state == RequestState::Forwarded { term })
+    }
+
+    fn has_put_off_session_command(&self) -> bool {
+        let mut put_off = self.later.iter().filter_map(|request| self.pending.get(*request));
+        put_off.any(|pending| pending.operation.is_in_session())
     }
 
     fn give_up_forward(

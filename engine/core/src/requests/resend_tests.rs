@@ -2,7 +2,7 @@
 
 use crate::test_cores::{follower, forwarded, leader, let_in};
 use crate::types::error::ErrorCode;
-use crate::types::request::Request;
+use crate::types::request::{InSession, Request};
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
 use crate::{Core, Outbound, PeerMessage};
 
@@ -55,6 +55,23 @@ fn s15_a_repeated_forward_that_did_not_leave_keeps_its_number() {
     core.forward_not_sent(first.number);
     core.tick();
     assert_eq!(forwarded(&mut core), [first]);
+}
+
+#[test]
+fn s39_a_session_command_that_did_not_leave_is_forwarded_before_later_ones() {
+    let command = |sequence| Request::ProposeInSession(InSession { sequence, ..InSession::default() }, "x".into());
+    let mut core = follower();
+    let_in(&mut core, 20);
+    core.submit(1, command(1), None);
+    let first = forwarded(&mut core).remove(0);
+    core.forward_not_sent(first.number);
+
+    core.submit(2, command(2), None);
+    let mut sent = forwarded(&mut core);
+    core.tick();
+    sent.extend(forwarded(&mut core));
+    let places = sent.iter().flat_map(|forward| &forward.proposals).filter_map(|proposal| proposal.place);
+    assert_eq!(places.map(|place| place.sequence).collect::<Vec<_>>(), [1, 2]);
 }
 
 #[test]
