@@ -3,10 +3,10 @@
 //! as necessary and is still applied at most once.
 //!
 //! [`main_task`] accepts requests. Most are answered quickly, and [`fast_path`] tracks those together; every other
-//! [`request`] gets its own task, and is retried by [`attempts`]. Below them, [`slow_node`], [`search`] and
-//! [`silence`] decide when to leave a node, and [`cluster`] chooses one from the health records in [`node`]. They take
-//! the addresses from [`members`], and the nodes' statuses from [`prober`]. All durations are in [`timing`]. The network
-//! protocol is in `transport`.
+//! [`request`] gets its own task, and is retried by [`attempts`]. [`send_order`] keeps a session's commands in order.
+//! Below them, [`slow_node`], [`search`] and [`silence`] decide when to leave a node, and [`cluster`] chooses one from
+//! the health records in [`node`]. They take the addresses from [`members`], and the nodes' statuses from [`prober`].
+//! All durations are in [`timing`]. The network protocol is in `transport`.
 //!
 //! Invariants (S15, three outcomes):
 //!
@@ -30,6 +30,7 @@ mod prober;
 mod repeat;
 mod request;
 mod search;
+mod send_order;
 mod session;
 mod session_window;
 mod shortcut;
@@ -56,6 +57,7 @@ use members::Members;
 use node::{dialling, unreachable_node};
 use repeat::Repeater;
 use request::RequestContext;
+use send_order::SendOrder;
 use timing::{DIAL_TIMEOUTS, JOIN_ATTEMPT_TIMEOUT, JOIN_RETRY_INTERVAL};
 
 pub use main_task::ClientSink;
@@ -135,6 +137,7 @@ impl Client {
             default_timeout: options.default_timeout,
             leader_timeout: options.leader_timeout,
             session: Arc::default(),
+            send_order: SendOrder::default(),
             always_in_session: options.session,
         };
         let (inputs, inbox) = mpsc::unbounded_channel();

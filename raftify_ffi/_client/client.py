@@ -174,9 +174,10 @@ class RaftServiceClient:
     ) -> list[Any]:
         """Replicates several commands, and returns their results in the same order, like `Raft.propose_many`.
 
-        The commands are sent in order, but one that is retried may be applied after later ones. A client has at
-        most 4,096 calls in flight, and 1,024 in its session. An overloaded cluster admits or rejects a batch
-        whole, but one that exceeds that limit can time out partway. The error's `committed` is then None.
+        The commands are sent in order, and a session resends them in order if its connection is reset. Otherwise one
+        that is retried may be applied after later ones, such as after a leader change. A client has at most 4,096
+        calls in flight, and 1,024 in its session. An overloaded cluster admits or rejects a batch whole, but one
+        that exceeds that limit can time out partway. The error's `committed` is then None.
         """
         refuse_inside_store("propose_many()")
         outbox, timeout = await self._caller.open_outbox(in_session=False, timeout=timeout)

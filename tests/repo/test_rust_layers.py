@@ -47,7 +47,7 @@ LAYERS = {
     "client": [
         ["group_start", "members", "timing"],
         ["diagnosis"],
-        ["deadlines", "node", "pacer"],
+        ["deadlines", "node", "pacer", "send_order"],
         ["cluster", "session_window"],
         ["contact", "prober"],
         ["search"],

@@ -21,6 +21,7 @@ use super::group_start::GroupStart;
 use super::pacer::InFlight;
 use super::prober::probe;
 use super::search::{finish_search, passed_over, switch_to_member, switched_from, Reason};
+use super::send_order::{keeps_place, Place};
 use super::session_window::CommandSlot;
 use super::silence::gone_silent;
 use super::slow_node::{attempt_expired, avoid_after_timeout, avoid_unless_working, condition_of, failed_over};
@@ -113,6 +114,13 @@ impl ClientCall<'_> {
         !matches!(self, ClientCall::CountsEachTime(_))
     }
 
+    /// Whether any node may be asked again after this error.
+    fn may_retry(&self, error: &Error) -> bool {
+        self.goes_on_after(error)
+            || self.needs_other_node(error)
+            || matches!(error.code, ErrorCode::Tls | ErrorCode::SessionExpired)
+    }
+
     /// Whether to retry after this error.
     fn goes_on_after(&self, error: &Error) -> bool {
         match error.committed {
@@ -128,6 +136,8 @@ impl ClientCall<'_> {
 #[derive(Default)]
 pub(super) struct Progress {
     pub(super) group_start: GroupStart,
+    /// Only a command in the session has one.
+    place: Option<Place>,
     /// Whether the first attempt has begun.
     begun: AtomicBool,
     /// The current attempt: whether it was sent, and the address that is asked.
@@ -142,8 +152,49 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(group_start: GroupStart) -> Self {
-        Progress { group_start, ..Progress::default() }
+    pub(super) fn new(group_start: GroupStart, place: Option<Place>) -> Self {
+        Progress { group_start, place, ..Progress::default() }
+    }
+
+    /// Waits until no earlier command of the session is unsent.
+    pub(super) async fn turn(&self) {
+        if let Some(place) = &self.place {
+            place.turn().await;
+        }
+    }
+
+    fn is_next(&self) -> bool {
+        self.place.as_ref().is_none_or(Place::is_next)
+    }
+
+    pub(super) fn step_aside(&self) {
+        self.place.iter().for_each(Place::step_aside);
+    }
+
+    /// Never returns if an earlier command's failure has delayed this one past `last_send`. Its outcome would probably
+    /// be unknown if it were sent now. The caller's deadline timer ends the wait.
+    pub(super) async fn stop_if_held_up_past(&self, last_send: Option<Instant>) {
+        let Some(last_send) = last_send.filter(|last_send| Instant::now() > *last_send) else { return };
+        if self.earlier() == Committed::No && self.adopt_obstacle(last_send) && self.group_start.try_reject() {
+            self.sit_out().await
+        }
+    }
+
+    /// Makes no more attempts. The caller's deadline timer ends the wait.
+    async fn sit_out<T>(&self) -> T {
+        self.step_aside();
+        pending().await
+    }
+
+    /// Returns whether a failure has held up the session's commands since `time`. If so, that becomes the last error
+    /// of a command that has none of its own.
+    pub(super) fn adopt_obstacle(&self, time: Instant) -> bool {
+        let Some(reason) = self.place.as_ref().and_then(|place| place.obstacle_since(time)) else { return false };
+        if !self.is_sent() && self.connecting().is_none() {
+            let text = format!("an earlier command must be sent first: {reason}");
+            lock(&self.last).get_or_insert(Error::not_done(ErrorCode::ConnectionFailed, text));
+        }
+        true
     }
 
     pub(super) fn has_begun(&self) -> bool {
@@ -251,24 +302,44 @@ async fn until_final(
     let mut gone: HashSet<String> = HashSet::new();
     // A retry after this time would probably get no reply before the deadline.
     let last_retry = deadline.and_then(|deadline| Instant::now().checked_add(for_the_node(deadline)));
+    // A command that keeps its place also keeps its share of the pacer's window, or later commands would take it.
+    let mut kept: Option<InFlight> = None;
     loop {
-        let (addr, result) = match first.take() {
+        let (addr, result, in_flight) = match first.take() {
             Some(first) => {
                 let addr = first.route.addr.clone();
-                (addr, go_on(cluster, &call.request(deadline, progress), first, patience, progress).await)
+                let request = call.request(deadline, progress);
+                let (result, in_flight) = go_on(cluster, &request, first, patience, progress).await;
+                (addr, result, in_flight)
             }
             None => {
-                let in_flight = paced(cluster, &call.request(deadline, progress), last_retry, progress).await?;
+                let in_flight = match kept.take() {
+                    Some(in_flight) => in_flight,
+                    None => paced(cluster, &call.request(deadline, progress), last_retry, progress).await?,
+                };
+                if !progress.is_next() {
+                    progress.turn().await;
+                    progress.stop_if_held_up_past(last_retry).await;
+                }
                 if !progress.group_start.try_send() {
                     return Err(cluster.reject_for_overload());
                 }
-                let request = call.request(deadline, progress);
-                let addr = cluster.pick_for(&request);
-                let result = attempt_on_member(cluster, &request, &addr, deadline, patience, progress).await;
-                in_flight.end(&result);
-                (addr, result)
+                let (addr, result) = next_attempt(cluster, call, deadline, patience, progress).await;
+                (addr, result, in_flight)
             }
         };
+        in_flight.record(&result);
+        let is_out_of_time = result.as_ref().is_err_and(|error| error.code == ErrorCode::Timeout) && is_over(deadline);
+        match (&progress.place, &result) {
+            (Some(place), Err(error)) if call.may_retry(error) && keeps_place(error) && !is_out_of_time => {
+                place.failed(error);
+                kept = Some(in_flight);
+            }
+            _ => {
+                progress.step_aside();
+                drop(in_flight);
+            }
+        }
         if call.is_query() && result.as_ref().is_err_and(Error::is_overload_timeout) {
             rebalance(cluster, &addr);
         }
@@ -297,7 +368,6 @@ async fn until_final(
         };
         progress.attempt_failed(&error);
         let search_reason = reason_to_search(&error);
-        let is_out_of_time = error.code == ErrorCode::Timeout && is_over(deadline);
         let moved = match (error.code, &error.leader) {
             (ErrorCode::Timeout, _) if cluster.is_bypassed(&addr, &call.request(deadline, progress)) => true,
             // The shortcut pointed to a former leader. Other requests already go to a different node.
@@ -351,15 +421,18 @@ async fn until_final(
             continue;
         }
         // The cluster may still be running even if all of the configured addresses are unusable.
-        tokio::select! {
-            biased;
-            () = switched_from(cluster, &addr, &request, search_reason) => {}
-            () = sleep(jitter(backoff)) => {}
+        // Of the commands that keep their places, the first does so for all.
+        if kept.is_none() || progress.is_next() {
+            tokio::select! {
+                biased;
+                () = switched_from(cluster, &addr, &request, search_reason) => {}
+                () = sleep(jitter(backoff)) => {}
+            }
         }
         // Such a retry would turn a definite rejection into a timeout with an unknown outcome. The caller's deadline timer
         // ends the wait, and reports the rejection.
         if progress.earlier() == Committed::No && last_retry.is_some_and(|last| Instant::now() > last) {
-            return pending().await;
+            return progress.sit_out().await;
         }
         backoff = backoff.saturating_mul(2).min(RETRY_BACKOFF_MAX);
     }
@@ -424,6 +497,7 @@ async fn paced(
     if let Some(in_flight) = cluster.pacer.try_send(request) {
         return Ok(in_flight);
     }
+    progress.step_aside();
     let earlier = progress.last();
     lock(&progress.last).get_or_insert_with(|| {
         let text =
@@ -473,6 +547,44 @@ pub(super) fn was_removed(error: &Error) -> bool {
     error.code == ErrorCode::Removed && error.committed == Committed::No
 }
 
+/// Chooses a node, and sends the request to it once. Returns that node's address too.
+async fn next_attempt(
+    cluster: &Arc<Cluster>,
+    call: &ClientCall<'_>,
+    deadline: Option<Instant>,
+    patience: Option<Duration>,
+    progress: &Progress,
+) -> (String, Result<Reply>) {
+    let request = call.request(deadline, progress);
+    let Some(place) = &progress.place else {
+        let addr = cluster.pick_for(&request);
+        let result = attempt_on_member(cluster, &request, &addr, deadline, patience, progress).await;
+        return (addr, result);
+    };
+
+    let (addr, number, connection) = loop {
+        place.turn().await;
+        // This is the fast path's route, so that all commands of the session share a connection.
+        let addr = cluster.route().map_or_else(|| cluster.pick_for(&request), |route| route.addr.clone());
+        if cluster.node(&addr).connection().is_none() {
+            place.connecting(&addr);
+        }
+        match connect_to(cluster, &request, &addr, progress).await {
+            Ok((number, connection)) if place.may_send(number).await => break (addr, number, connection),
+            Ok(_) => {}
+            Err(error) => return (addr, Err(error)),
+        }
+    };
+
+    // The session's `first_open` and the remaining time have changed meanwhile.
+    let request = call.request(deadline, progress);
+    let sent = lock(&progress.sent).clone();
+    let asked = connection.ask(&addr, &request, deadline.map(for_the_node), &sent);
+    place.sent(number);
+    let result = outcome(cluster, &request, (&addr, number), patience, progress, asked).await;
+    (addr, result)
+}
+
 /// Like [`attempt`], but prefers a member to `addr` if a node answers the request by itself. The status of a
 /// node that has not joined lists the peers that it was started with, as if they were the members.
 async fn attempt_on_member(
@@ -510,14 +622,24 @@ pub(super) async fn attempt(
     patience: Option<Duration>,
     progress: &Progress,
 ) -> Result<Reply> {
+    let (number, connection) = connect_to(cluster, request, addr, progress).await?;
+    let sent = lock(&progress.sent).clone();
+    let asked = connection.ask(addr, request, deadline.map(for_the_node), &sent);
+    outcome(cluster, request, (addr, number), patience, progress, asked).await
+}
+
+/// Like [`reach`], and records what the request is waiting for.
+async fn connect_to(
+    cluster: &Arc<Cluster>,
+    request: &Request,
+    addr: &str,
+    progress: &Progress,
+) -> Result<(u64, ClientConnection)> {
     addr.clone_into(&mut lock(&progress.asked));
     progress.is_connecting.store(true, Ordering::Relaxed);
     let reached = reach(cluster, request, addr).await;
     progress.is_connecting.store(false, Ordering::Relaxed);
-    let (number, connection) = reached?;
-    let sent = lock(&progress.sent).clone();
-    let asked = connection.ask(addr, request, deadline.map(for_the_node), &sent);
-    outcome(cluster, request, (addr, number), patience, progress, asked).await
+    reached
 }
 
 /// Returns the connection for a request. Nothing has been sent yet, so any request can still go to another member.
@@ -555,7 +677,7 @@ async fn go_on(
     first: FirstSending,
     patience: Option<Duration>,
     progress: &Progress,
-) -> Result<Reply> {
+) -> (Result<Reply>, InFlight) {
     let FirstSending { route, sent, answer, in_flight, .. } = first;
     route.addr.clone_into(&mut lock(&progress.asked));
     *lock(&progress.sent) = sent;
@@ -566,8 +688,7 @@ async fn go_on(
         }
     };
     let result = outcome(cluster, request, (&route.addr, route.number), patience, progress, asked).await;
-    in_flight.end(&result);
-    result
+    (result, in_flight)
 }
 
 /// Waits for the reply to one attempt. `addr` and `number` identify the connection.

@@ -14,6 +14,7 @@ use super::deadlines::for_the_node;
 use super::group_start::GroupStart;
 use super::pacer::InFlight;
 use super::request::{RequestContext, StatusSource, Unfinished};
+use super::send_order::Place;
 use super::session_window::CommandSlot;
 use super::timing::{Timing, FAST_PATH_MIN_TIMEOUT};
 use crate::request::{Completion, Request, Token};
@@ -24,6 +25,7 @@ use crate::transport::rpc::connection_event::Answered;
 struct FastCall {
     request: Request,
     slot: Option<CommandSlot>,
+    place: Option<Place>,
     timeout: Option<Duration>,
     accepted: Instant,
     group_start: GroupStart,
@@ -37,13 +39,14 @@ struct FastCall {
 
 impl FastCall {
     fn unfinished(self, token: Token, sent: Sent, answer: FirstAnswer) -> Unfinished {
-        let FastCall { request, slot, timeout, accepted, group_start, route, in_flight, .. } = self;
+        let FastCall { request, slot, place, timeout, accepted, group_start, route, in_flight, .. } = self;
         Unfinished {
             token,
             request,
             timeout,
             accepted,
             group_start,
+            place,
             status_source: StatusSource::Configured,
             first: Some(FirstSending { route, slot, sent, answer, in_flight }),
         }
@@ -74,6 +77,7 @@ impl FastPath {
         let Some(in_flight) = context.cluster.pacer.try_send(&new.request) else { return Some(new) };
         let deadline = new.timeout.and_then(|timeout| new.accepted.checked_add(timeout));
         let slot = match &new.request {
+            Request::ProposeInSession(..) if !context.send_order.is_clear(route.number) => return Some(new),
             Request::ProposeInSession(_, data) => match context.session.free_slot(new.token) {
                 Some(slot) => Some((
                     Request::ProposeInSession(slot.now(new.request.group(), false, deadline), data.clone()),
@@ -92,9 +96,20 @@ impl FastPath {
         let Some(number) = route.connection.submit(new.token, request, left) else { return Some(new) };
         let Unfinished { token, request, timeout, accepted, group_start, .. } = new;
         let slot = slot.map(|(_, slot)| slot);
+        let place = slot.is_some().then(|| context.send_order.add_sent(route.number));
         let route = Arc::clone(route);
-        let call =
-            FastCall { request, slot, timeout, accepted, group_start, route, number, in_flight, is_withdrawn: false };
+        let call = FastCall {
+            request,
+            slot,
+            place,
+            timeout,
+            accepted,
+            group_start,
+            route,
+            number,
+            in_flight,
+            is_withdrawn: false,
+        };
         self.calls.insert(token, call);
         self.poll_at.get_or_insert_with(|| accepted + context.cluster.timing().poll_interval());
         None
@@ -115,13 +130,13 @@ impl FastPath {
             let sent = outcome.is_sent();
             match outcome.of(&call.route.addr, &call.request) {
                 result @ Ok(_) => {
-                    call.in_flight.end(&result);
+                    call.in_flight.record(&result);
                     completions.push(Completion { token, result });
                     bytes = bytes.saturating_add(call.request.command_bytes());
                     good = Some((call.route, call.request));
                 }
                 result if call.is_withdrawn => {
-                    call.in_flight.end(&result);
+                    call.in_flight.record(&result);
                     completions.push(Completion { token, result });
                     bytes = bytes.saturating_add(call.request.command_bytes());
                 }

@@ -207,7 +207,8 @@ impl MainTask {
             };
             let timeout = timeout_of(&request, timeout, client.context.default_timeout);
             let status_source = StatusSource::Configured;
-            let new = Unfinished { token, request, timeout, accepted, group_start, status_source, first: None };
+            let new =
+                Unfinished { token, request, timeout, accepted, group_start, place: None, status_source, first: None };
             let new = match client.under_way.contains_key(&token) {
                 true => Some(new),
                 false => client.fast_path.send(&client.context, route.as_ref(), new),
@@ -233,6 +234,7 @@ impl MainTask {
                     timeout: timeout_of(&Request::Status, timeout, self.context.default_timeout),
                     accepted,
                     group_start: GroupStart::default(),
+                    place: None,
                     status_source: StatusSource::AnyMember,
                     first: None,
                 }),
@@ -312,7 +314,12 @@ impl MainTask {
     }
 
     /// Spawns a task that drives the request to completion.
-    fn begin_task(&mut self, unfinished: Unfinished) {
+    fn begin_task(&mut self, mut unfinished: Unfinished) {
+        // The next command may take the fast path before this task has run.
+        if matches!(unfinished.request, Request::ProposeInSession(..)) {
+            unfinished.place.get_or_insert_with(|| self.context.send_order.add_unsent());
+        }
+
         let token = unfinished.token;
         let (withdraw, withdrawn) = oneshot::channel();
         self.under_way.insert(token, withdraw);

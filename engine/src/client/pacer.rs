@@ -135,7 +135,7 @@ impl Lane {
     }
 }
 
-/// Counts one attempt of a request against its window, until it is dropped.
+/// Counts a request against its window, until it is dropped.
 #[derive(Default)]
 pub(super) struct InFlight(Option<(Arc<Lane>, usize)>, Option<OwnedSemaphorePermit>);
 
@@ -145,8 +145,8 @@ impl InFlight {
         self
     }
 
-    /// Ends the attempt, and adjusts the window to its result.
-    pub(super) fn end(self, result: &Result<Reply>) {
+    /// Adjusts the window to the result of an attempt.
+    pub(super) fn record(&self, result: &Result<Reply>) {
         let Some((lane, bytes)) = &self.0 else { return };
         let mut window = lock(&lane.window);
         match result {
@@ -192,10 +192,10 @@ mod tests {
                     accepted.push_back(attempt);
                     unsent -= 1;
                 } else {
-                    attempt.end(&Err(Error::not_done(ErrorCode::Overloaded, "full")));
+                    attempt.record(&Err(Error::not_done(ErrorCode::Overloaded, "full")));
                 }
             }
-            accepted.pop_front().unwrap().end(&Ok(Reply::Done));
+            accepted.pop_front().unwrap().record(&Ok(Reply::Done));
         }
         attempts
     }

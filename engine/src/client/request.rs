@@ -9,13 +9,14 @@ use tokio::time::{sleep, Instant};
 
 use super::attempts::{attempts, was_removed, ClientCall, FirstSending, Progress};
 use super::cluster::{needs_leader, Cluster};
-use super::deadlines::timed_out;
+use super::deadlines::{for_the_node, timed_out};
 use super::group_start::GroupStart;
 use super::prober::any_member;
 use super::search::outage;
+use super::send_order::{Place, SendOrder};
 use super::session::Session;
 use super::session_window::{CommandSlot, WINDOW};
-use super::timing::{REDIAL_INTERVAL, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
+use super::timing::{REDIAL_INTERVAL, REPLY_MARGIN, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Attempt, Group, InSession, Reply, Request, Token};
 use crate::transport::connection::jitter::jitter;
@@ -36,6 +37,8 @@ pub(super) struct Unfinished {
     pub(super) timeout: Option<Duration>,
     pub(super) accepted: Instant,
     pub(super) group_start: GroupStart,
+    /// Only a command in the session has one.
+    pub(super) place: Option<Place>,
     pub(super) status_source: StatusSource,
     /// `None`: the request was not sent yet.
     pub(super) first: Option<FirstSending>,
@@ -48,6 +51,7 @@ pub(super) struct RequestContext {
     pub(super) default_timeout: Duration,
     pub(super) leader_timeout: Option<Duration>,
     pub(super) session: Arc<Session>,
+    pub(super) send_order: SendOrder,
     /// Whether every command goes through the session.
     pub(super) always_in_session: bool,
 }
@@ -82,11 +86,11 @@ async fn outcome_of(
     closing: &mut watch::Receiver<bool>,
     withdrawn: oneshot::Receiver<()>,
 ) -> Result<Reply> {
-    let Unfinished { token, request, timeout, accepted, group_start, status_source, first } = unfinished;
+    let Unfinished { token, request, timeout, accepted, group_start, place, status_source, first } = unfinished;
     let request = &request;
     // A deadline too far away to be represented counts as none.
     let deadline = timeout.and_then(|t| accepted.checked_add(t));
-    let progress = Progress::new(group_start);
+    let progress = Progress::new(group_start, place);
     let over = async {
         match deadline {
             Some(deadline) => tokio::time::sleep_until(deadline).await,
@@ -112,6 +116,7 @@ async fn outcome_of(
         result = answered => return result,
         () = over => None,
         () = outage(&context.cluster, context.leader_timeout), if needs_leader(request) => {
+            progress.adopt_obstacle(Instant::now());
             return Err(without_leader(context, request, &progress));
         }
         _ = closing.wait_for(|closing| *closing) => Some("the client was closed"),
@@ -133,8 +138,10 @@ async fn outcome_of(
         context.cluster.leave(&addr);
     }
     let after = timeout.unwrap_or_default();
+    let was_held_up = progress.adopt_obstacle(accepted + after.saturating_sub(REPLY_MARGIN));
+    let awaited_number = !progress.has_begun() && (!was_held_up || context.session.is_backed_up());
     match request {
-        Request::ProposeInSession(..) if !progress.has_begun() => {
+        Request::ProposeInSession(..) if awaited_number => {
             Err(never_sent(&context.cluster, &context.session, &progress, accepted, after))
         }
         _ => Err(overdue(&context.cluster, &progress, committed, request, after)),
@@ -177,11 +184,13 @@ async fn in_session(
             Some(slot) => slot,
             None => {
                 let since = Instant::now();
-                let slot = session.take(cluster, token).await?;
+                let last_send = deadline.and_then(|deadline| since.checked_add(for_the_node(deadline)));
+                let slot = session.take(cluster, token, progress).await?;
                 let is_too_late = deadline.is_some_and(|deadline| slot.is_too_late(since, deadline));
                 if is_too_late && progress.group_start.try_reject() {
                     return Err(cluster.reject_for_overload());
                 }
+                progress.stop_if_held_up_past(last_send).await;
                 held.insert(slot)
             }
         };

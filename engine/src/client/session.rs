@@ -61,11 +61,25 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Waits for an open session with room in its window, and assigns a sequence number. An error means that no
-    /// session could be opened; the command was not sent.
-    pub(super) async fn take(self: &Arc<Self>, cluster: &Arc<Cluster>, token: Token) -> Result<CommandSlot> {
+    /// Waits for an open session, the command's turn and room in the window, and assigns a sequence number. An error
+    /// means that no session could be opened; the command was not sent.
+    pub(super) async fn take(
+        self: &Arc<Self>,
+        cluster: &Arc<Cluster>,
+        token: Token,
+        progress: &Progress,
+    ) -> Result<CommandSlot> {
         loop {
-            if let Some(slot) = self.open(cluster).await?.take(token).await {
+            let open = self.open(cluster).await?;
+            progress.turn().await;
+            if let Some(slot) = open.free_slot(token) {
+                return Ok(slot);
+            }
+            // Its session has expired. Later commands may have filled the new window, and must not wait for this one.
+            if progress.has_begun() {
+                progress.step_aside();
+            }
+            if let Some(slot) = open.take(token).await {
                 return Ok(slot);
             }
         }
@@ -89,6 +103,18 @@ impl Session {
     /// Whether new commands wait because of an abandoned one.
     pub(super) fn holds_back(&self) -> bool {
         matches!(&*lock(&self.state), SessionState::Open(open) if lock(&open.window).holds_back())
+    }
+
+    /// Whether a new command would have to wait for a sequence number.
+    pub(super) fn is_backed_up(&self) -> bool {
+        match &*lock(&self.state) {
+            SessionState::Closed => false,
+            SessionState::Opening(..) => true,
+            SessionState::Open(open) => {
+                let window = lock(&open.window);
+                window.is_full() || window.holds_back()
+            }
+        }
     }
 
     /// Marks the slot's session as expired. Several commands may discover the expiry; only the first resets the

@@ -52,6 +52,10 @@ impl Window {
         self.abandoned >= self.first_open()
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.next >= self.first_open().saturating_add(WINDOW)
+    }
+
     /// Records that the caller of this command has given up without knowing its outcome.
     pub(super) fn abandon(&mut self, number: u64) {
         self.abandoned = self.abandoned.max(number);
@@ -71,11 +75,11 @@ impl Window {
         if self.holds_back() {
             return Taken::HeldBack;
         }
-        let number = self.next;
-        if number >= self.first_open().saturating_add(WINDOW) {
+        if self.is_full() {
             self.full_at = Some(Instant::now());
             return Taken::Full;
         }
+        let number = self.next;
         self.next = number.saturating_add(1);
         self.outstanding.insert(number, token);
         Taken::Number(number)

@@ -29,6 +29,11 @@ pub(super) const TRANSFER_TIME_PER_BYTE: Duration = Duration::from_micros(1);
 /// If no paced request ends for this long, the next one is sent anyway. Those in flight may be
 /// waiting for it, such as for the end of its transaction.
 pub(super) const PACER_STALL_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a session's command waits for the replies to earlier ones on another connection. Those may be waiting for
+/// it, such as for the end of its transaction.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+/// The same after a command on that connection has failed. It leaves the others time to fail over.
+pub(super) const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 pub(super) const JOIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -1,6 +1,7 @@
 //! A client's connection to one node. Calls are multiplexed over the `Calls` stream. The unary `Call` method is
 //! used for older nodes that lack `Calls`, and for calls that are too large for the stream.
 
+use std::future::Future;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -43,12 +44,21 @@ impl ClientConnection {
         self.channel.is_connected() && !self.stream.as_ref().is_some_and(CallStream::has_ended)
     }
 
-    /// Sends a request once and returns the answer, as [`ask`] does.
-    pub async fn ask(&self, addr: &str, request: &Request, timeout: Option<Duration>, sent: &Sent) -> Result<Reply> {
-        if let Some(asked) = self.stream.as_ref().and_then(|stream| stream.ask(request, timeout, sent)) {
-            return asked.outcome(addr, request).await;
+    /// Sends a request once and returns the answer, as [`ask`] does. It takes its place on the stream immediately.
+    pub fn ask<'a>(
+        &'a self,
+        addr: &'a str,
+        request: &'a Request,
+        timeout: Option<Duration>,
+        sent: &'a Sent,
+    ) -> impl Future<Output = Result<Reply>> + 'a {
+        let streamed = self.stream.as_ref().and_then(|stream| stream.ask(request, timeout, sent));
+        async move {
+            match streamed {
+                Some(asked) => asked.outcome(addr, request).await,
+                None => ask(addr, self.channel.clone(), request, timeout, sent).await,
+            }
         }
-        ask(addr, self.channel.clone(), request, timeout, sent).await
     }
 
     /// Sends a request without a task, and returns its number on the stream. `None` means that it was not sent; the
