@@ -25,7 +25,8 @@ PAGE_KEYS: Final = 2000
 
 
 class BeginAgain(RaftError):
-    """The requested changes of a dict are no longer retained, a restore has undone some, or a repair has replaced the state.
+    """The requested changes of a dict are no longer retained, a restore has undone some, a repair has replaced the state,
+    or the version comes from another cluster.
 
     Read the dict with `contents()`, and resume with `changes(since=contents.version)`.
     """
@@ -43,6 +44,9 @@ class Feed:
         #: Whether the last read returned all changes, and no later one has been announced.
         self.is_current = False
         self._retries = retries
+        #: Whether `since` may come from another cluster. A stale read cannot tell that from a node that is behind.
+        self._may_be_foreign = bool(since) and not part.caller.is_stale
+        self._part = part.within(limit)
         #: Whether the nodes filter by the prefix. Older releases cannot, so the client does it.
         self._is_filtered = bool(prefix)
         self._newest = (
@@ -87,8 +91,25 @@ class Feed:
                 f"a repair has replaced the cluster's state, so the dict {self.name[:100]!r} may differ from the "
                 "changes that you have received; read the dict again, then resume"
             )
+        # A reply with a later version proves that the cluster has reached this one.
+        if self._may_be_foreign and reply.version == self.since and not await self._has_reached(reply.version):
+            raise BeginAgain(
+                f"this cluster has never reached version {self.since} of the dict {self.name[:100]!r}, so that version "
+                "comes from another cluster, or from before this one was created again; read the dict again, then resume"
+            )
+        self._may_be_foreign = False
         self.since, self.is_current = reply.version, not reply.is_full
         return [change for change in reply.changes if change.key.startswith(self.prefix)]
+
+    async def _has_reached(self, version: int) -> bool:
+        """Returns false if later changes may get this version or a lower one. An older release cannot tell."""
+        with suppress_older_release():
+            if version <= await self.ask(partial(self._part.call, Dicts.highest_version, self.name)):
+                return True
+            # No version is lower than the log index of its write.
+            status = await self.ask(self._part.caller.cluster_status)
+            return version <= status.commit_index
+        return True
 
 
 class Copy:

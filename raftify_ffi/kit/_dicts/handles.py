@@ -325,8 +325,8 @@ class Dict(Generic[V]):
         `prefix`, it yields only the changes of keys that start with it.
 
         Raises:
-            BeginAgain: Some of the changes are no longer retained, a restore has undone the version `since`, or a repair
-                has replaced the state.
+            BeginAgain: Some of the changes are no longer retained, a restore has undone the version `since`, the cluster
+                has never reached it, or a repair has replaced the state.
         """
         return Changes(self._stored, since, text_of("prefix", prefix))
 

@@ -560,6 +560,11 @@ class Dicts(Timed):
         return self.versions.get(name, (0, max(self.gone, self._checkpoint_version)))[1]
 
     @query
+    def highest_version(self, name: str) -> int:
+        """Returns an upper bound for the versions that writers and readers of a dict have received."""
+        return max(self.raft.index, self._last_version, self._newest_known_change(name, math.inf))
+
+    @query
     def newest_with_prefix(self, name: str, prefix: str) -> int:
         """Returns the version of the newest change of a key with this prefix, or of the last checkpoint if that is
         later. Format 1 has no checkpoints, so the query is rejected there.

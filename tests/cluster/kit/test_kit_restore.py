@@ -1,4 +1,4 @@
-"""Change feeds that resume on a cluster which was restored or recovered."""
+"""Change feeds that resume on a cluster which was restored, recovered or created again."""
 
 from __future__ import annotations
 
@@ -151,6 +151,48 @@ async def test_every_member_knows_the_undone_versions_and_a_stale_one_invents_no
     async with Raft.build(3, peers[3], kit.SharedState(), quick_config(tmp_path / "new")):
         with pytest.raises(RaftTimeout):
             await asyncio.to_thread(read_stale, newest)
+
+
+async def test_a_feed_does_not_resume_from_a_version_that_its_cluster_has_never_reached(tmp_path: Path) -> None:
+    (addr,) = free_addrs(1)
+    async with prices_in(tmp_path / "old", addr) as (_, prices):
+        foreign = await prices.update({f"cake {number}": 4 for number in range(100)})
+
+    async with prices_in(tmp_path / "new", addr) as (_, prices):
+        for prefix in ("", "t"):  # the first feed finds an empty cluster
+            changes = prices.changes(since=foreign, prefix=prefix)
+            for _ in range(2):
+                with pytest.raises(kit.BeginAgain, match=f"has never reached version {foreign} "):
+                    await asyncio.wait_for(anext(changes), TIMEOUT)
+            await prices.set("tea", 3)
+
+        reloaded = await prices.contents()
+        await prices.set("milk", 1)
+        assert await next_key(prices, reloaded.version) == "milk"
+
+
+@pytest.mark.parametrize("position", ["write", "write of another dict", "empty write", "log index"])
+async def test_a_feed_resumes_from_the_latest_position_of_an_idle_cluster(tmp_path: Path, position: str) -> None:
+    (addr,) = free_addrs(1)
+    cakes = {f"cake {number}": 4 for number in range(100)}
+    async with prices_in(tmp_path, addr) as (node, prices):
+        if position == "write of another dict":
+            since = await kit.on(node).dict("stock").update(cakes)
+        elif position != "log index":
+            since = await prices.update(cakes)
+        if position == "empty write":
+            since = await prices.update({})
+        await node.snapshot()
+
+    async with prices_in(tmp_path, addr) as (node, prices):
+        await prices.get("milk")
+        if position == "log index":
+            since = node.status.commit_index
+        changes = prices.changes(since=since)
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(anext(changes), 0.2)
+        await prices.set("milk", 1)
+        assert (await anext(changes)).key == "milk"
 
 
 class Shop(Replicated):

@@ -207,6 +207,7 @@ CASES = [
         (Dicts.key_page, "d", "", None, 100),
         (Dicts.key_ttl, "d", "k"),
         (Dicts.changes_since, "d", 0),
+        (Dicts.highest_version, "d"),
         (Dicts.changes_with_prefix, "d", 0, "w"),
     ),
     *cases(large_cache, (Dicts.write, "d", {"k": LIST, "new": LIST}, {}, {}), (Dicts.evict_cached_keys, "", 20 * MIB)),
