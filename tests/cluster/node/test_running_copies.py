@@ -10,12 +10,14 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import CorruptData, Raft, RaftError, RaftServiceClient
+from raftify_ffi import CorruptData, Raft, RaftConfig, RaftError, RaftServiceClient
 from support.harness import free_addrs, quick_config, wait_settled
 from support.polling import TIMEOUT, until
 from support.state_machines.stores import KeyValue
 
 Node = Raft[KeyValue]
+#: A node with these settings waits a day before it campaigns.
+NO_ELECTIONS = RaftConfig(election_tick=864_000)
 
 
 def new_addrs(*ids: int) -> dict[int, str]:
@@ -224,3 +226,42 @@ async def test_a_moved_member_whose_peers_are_all_wrong_works_once_its_address_i
         await site.live[1].members.update_address(3, stale[3])
         site.addrs[3] = stale[3]
         await site.check_original()
+
+
+async def move_node_3_while_node_2_is_down(site: Site) -> dict[int, str]:
+    """Returns the addresses from before the move. Node 3's old directory stays in `copy`."""
+    before = dict(site.addrs)
+    await site.live.pop(2).close()
+    await site.live[3].close()
+    site.copy()
+    (addr,) = free_addrs(1)
+    site.live[3] = await site.start("live", 3, addr, {**before, 3: addr})
+    await site.wait_until_recorded(3, addr)
+    await site.live[3].propose(b"moved=yes")
+    return before
+
+
+async def test_the_old_directory_of_a_moved_node_stops_and_stays_stopped(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        before = await move_node_3_while_node_2_is_down(site)
+        for _ in range(2):
+            error = await site.refused_copy(3, before[3], before)
+            assert f"while it is running at {site.addrs[3]}" in error
+
+        site.live |= await site.start_all("live", before, 2)
+        await site.wait_until_recorded(3, site.addrs[3])
+        await site.check_original()
+        assert await site.live[2].read(lambda store: store.data["moved"]) == "yes"
+
+
+async def test_a_member_that_missed_a_move_stops_the_old_directory(tmp_path: Path) -> None:
+    async with running_site(tmp_path) as site:
+        before = await move_node_3_while_node_2_is_down(site)
+        # The old directory can then reach no node that knows of the move.
+        await site.live.pop(1).close()
+        old = await site.start("copy", 3, before[3], before, raft_config=NO_ELECTIONS)
+        site.live[2] = await site.start("live", 2, before[2], site.addrs, raft_config=NO_ELECTIONS)
+
+        with pytest.raises(CorruptData, match="older copy of its directory"):
+            await old.wait()
+        assert await site.live[2].read(lambda store: store.data["moved"]) == "yes"

@@ -1,4 +1,4 @@
-"""A node is copied and moved in a cluster that has members of 0.7.0, which make no probes."""
+"""A node is copied and moved in a cluster that has members of older releases. Those of 0.7.0 make no probes."""
 
 from __future__ import annotations
 
@@ -30,11 +30,14 @@ def test_a_copy_is_refused_and_a_move_works_if_one_side_is_older(tmp_path: Path,
             if older == "members":
                 assert copy.wait(TIMEOUT) != 0
             else:
-                # An older copy keeps trying, and must not take over while its original restarts.
+                # A copy on 0.7.0 keeps trying, and must not take over while its original restarts.
                 for other in cluster.nodes:
                     if other is not node:
                         other.process.wait_for_output("a copy of the directory")
                 node.restart()
+                # The members then know of a start that the copy lacks.
+                copy.wait_for_output("older copy of its directory")
+                assert copy.wait(TIMEOUT) != 0
             assert cluster.wait_settled().status().voters == (1, 2, 3)
 
         node.stop()
@@ -42,3 +45,26 @@ def test_a_copy_is_refused_and_a_move_works_if_one_side_is_older(tmp_path: Path,
         node.start(serve(environment=of_copy))
         other = next(one for one in cluster.nodes if one is not node)
         eventually("the move is recorded", lambda: other.status().peers[node.id].addr == addr)
+
+
+@pytest.mark.parametrize(
+    ("release", "older"), [("4cbfbb0", "old machine"), ("af2421d", "old machine"), ("af2421d", "members")]
+)
+def test_the_old_directory_of_a_moved_node_stops_if_one_side_is_older(tmp_path: Path, release: str, older: str) -> None:
+    old, new = older_environment(release), environment()
+    of_members, of_old_machine = (old, new) if older == "members" else (new, old)
+    with ProcessCluster(tmp_path, serve(environment=of_members)) as cluster:
+        node, other = cluster.followers()
+        old_peers = peer_list(cluster.addrs)
+        node.stop()
+        shutil.copytree(tmp_path / "logs", tmp_path / "old" / "logs")
+        (addr,) = free_addrs(1)
+        node.addr = cluster.addrs[node.id] = addr
+        node.start()
+        eventually("the move is recorded", lambda: other.status().peers[node.id].addr == addr)
+
+        command = [*CLI, "serve", "--id", str(node.id), "--peers", old_peers]
+        with Process(command, tmp_path / "old", of_old_machine) as old_machine:
+            old_machine.wait_for_output("older copy of its directory")
+            assert old_machine.wait(TIMEOUT) != 0
+        assert cluster.wait_settled().status().voters == (1, 2, 3)

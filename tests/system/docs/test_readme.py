@@ -22,6 +22,7 @@ from pathlib import Path
 
 import pytest
 
+from support.harness import free_addrs, wait_settled_at
 from support.locations import ROOT
 from support.polling import TIMEOUT
 from support.running.doc_examples import README, TUTORIAL, Workspace, blocks, directed, three_in, workspace_in
@@ -158,6 +159,40 @@ def test_the_counter_keeps_its_own_count_beside_a_running_copy_of_its_directorie
             while (count := next_count(node)) <= newest:
                 pass
             assert count < 1_000_000
+
+
+def test_the_counter_keeps_its_count_when_the_old_directory_of_a_moved_node_starts(workspace: Workspace) -> None:
+    save(workspace, "counter.py")
+    program = (workspace.directory / "counter.py").read_text()
+    (new_addr,) = free_addrs(1)
+    (workspace.directory / "moved.py").write_text(
+        program.replace(workspace.adapt("127.0.0.1:7003"), new_addr).replace("counter-data", "moved-data")
+    )
+
+    def next_count(node: Process) -> int:
+        return int(node.wait_for_line(", leader ").split()[1].rstrip(","))
+
+    with ExitStack() as stack:
+        first, second, third = (stack.enter_context(workspace.start(f"python counter.py {one}")) for one in "123")
+        for node in (first, second, third):
+            next_count(node)
+        workspace.wait_settled(1, 2, 3)
+        for node in (second, third):
+            node.kill()
+            node.wait(TIMEOUT)
+        shutil.copytree(workspace.directory / "counter-data/node-3", workspace.directory / "moved-data/node-3")
+        moved = stack.enter_context(workspace.start("python moved.py 3"))
+        acknowledged = next_count(moved)
+
+        old = stack.enter_context(workspace.start("python counter.py 3"))
+        old.wait_for_output("older copy of its directory")
+        assert old.wait(TIMEOUT) != 0
+        returned = stack.enter_context(workspace.start("python counter.py 2"))
+        assert next_count(returned) > acknowledged
+        wait_settled_at([workspace.adapt("127.0.0.1:7001"), workspace.adapt("127.0.0.1:7002"), new_addr])
+        nodes = (first, second, third, moved, returned)
+        counts = [int(count) for node in nodes for count in re.findall(r"count (\d+)", node.text())]
+        assert len(counts) == len(set(counts))
 
 
 def test_the_counter_reports_a_lost_majority_and_resumes(workspace: Workspace) -> None:

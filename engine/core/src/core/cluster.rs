@@ -22,7 +22,7 @@ impl Core {
         let before = std::mem::replace(&mut self.local.cluster, Arc::new(cluster));
         self.local.cluster_history.push_back((index, Arc::clone(&self.local.cluster)));
         self.own_address.changed(index, self.local.id, &self.local.addr, &self.local.cluster);
-        self.leave_replayed_addresses(index);
+        self.leave_replayed_addresses(&before);
         self.writes.cluster_changed();
         let members_changed = before.members() != self.local.cluster.members();
         if members_changed

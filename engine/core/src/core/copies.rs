@@ -3,9 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::Core;
-use crate::peers::copies::{is_a_copy, Probe, Screening};
-use crate::peers::left_behind::{after_handshake, earlier_peers, recorded_addresses, Departure};
-use crate::types::cluster::{NodeId, Uid};
+use crate::peers::copies::{
+    former_address_is_in_use, is_a_copy, is_an_old_directory, is_taken_for_a_copy, Original, Probe, Screening,
+};
+use crate::peers::left_behind::{after_handshake, earlier_peers, has_departed, recorded_addresses, Departure};
+use crate::peers::original::{Contest, ReceivedRefusal, Standing};
+use crate::types::cluster::{ClusterState, NodeId, Uid};
+use crate::types::error::{Error, ErrorCode};
+use crate::types::roll_call::History;
 use crate::types::status::Event;
 use crate::types::wire::{Hello, Verdict, Welcome};
 
@@ -20,8 +25,11 @@ impl Core {
         }
         let stored = &local.identity.past.left_behind;
         let departure = Departure::plan(local.id, &local.addr, &local.given, &earlier, &local.cluster, stored);
-        self.peers.depart(&departure, self.consensus.last_index());
-        self.set_left_behind(departure.left_behind);
+        self.peers.depart(&departure);
+        // A start that ends during its probe changes nothing, so that the next one probes again.
+        if departure.probe.is_none() {
+            self.set_left_behind(departure.left_behind);
+        }
     }
 
     /// Stores this start's `peers`, in the same write as any addresses that it leaves behind.
@@ -36,12 +44,14 @@ impl Core {
         }
     }
 
-    /// Leaves behind the addresses of an entry that was in the log already when this node departed.
-    pub(super) fn leave_replayed_addresses(&mut self, index: u64) {
-        if self.peers.precedes_departure(index) {
+    /// Leaves behind the new addresses of an entry from before this node departed. It was in this node's log already, or in
+    /// that of a peer that is ahead.
+    pub(super) fn leave_replayed_addresses(&mut self, before: &ClusterState) {
+        if self.peers.may_precede_departure(&self.local, before) {
             let mut replayed = recorded_addresses(&self.local.cluster);
+            replayed.retain(|id, addr| before.member(*id).is_none_or(|member| member.addr != *addr));
             // These are entries of the moved cluster itself.
-            replayed.retain(|id, addr| self.local.given.get(id) != Some(addr) && *addr != self.local.addr);
+            replayed.retain(|id, addr| !self.peers.was_told_addr(&self.local, *id, addr) && *addr != self.local.addr);
             let mut left_behind = self.local.identity.past.left_behind.clone();
             left_behind.extend(replayed);
             self.set_left_behind(left_behind);
@@ -90,17 +100,61 @@ impl Core {
 
     /// Handles the end of a probe. `answer` is the `Hello` of the node at its address, if one has responded.
     pub fn probed(&mut self, probe: &Probe, answer: Option<&Hello>) {
-        let original = answer.filter(|hello| hello.node_id == probe.member && self.has_recorded_directory(hello));
-        let answering = original.map(|hello| hello.start);
+        let answer = answer.filter(|hello| hello.node_id == probe.member && self.has_recorded_directory(hello));
         if probe.member != self.local.id {
-            if self.peers.copies_mut().probed(probe.member, answering) {
-                let reason = is_a_copy(probe.member, &probe.addr);
-                self.out.events.push(Event::PeerRefused { peer: probe.member, reason });
-            }
-        } else if answering.is_some_and(|start| start != self.local.start) {
+            let answering = answer.map(|hello| Original::at(&probe.addr, hello));
+            return self.peers.copies_mut().probed(probe.member, answering);
+        }
+
+        let Some(other) = answer.filter(|hello| hello.start != self.local.start) else {
+            return self.end_own_probe();
+        };
+        if !self.has_continued_without(other) {
             self.stop_for_good(is_a_copy(self.local.id, &probe.addr));
+        } else if self.has_left_behind(self.local.id, &probe.addr) {
+            // A copied cluster has continued without its original too, so only the operator can decide.
+            let text = former_address_is_in_use(self.local.id, &probe.addr);
+            self.fail(Error::not_done(ErrorCode::CorruptData, text));
         } else {
-            self.peers.end_own_probe(&self.local, &mut self.out);
+            self.end_own_probe();
+        }
+    }
+
+    /// Whether the other process of this node's directory has taken no part in the cluster since this node has.
+    fn has_continued_without(&self, other: &Hello) -> bool {
+        let Some((ours, incumbent)) = self.histories(other) else { return false };
+        Contest { member: self.local.id, incumbent, newcomer: &ours }.has_newcomer_continued_alone()
+    }
+
+    /// Starts dialling the members.
+    fn end_own_probe(&mut self) {
+        if let Some(departure) = self.peers.end_own_probe() {
+            self.set_left_behind(departure.left_behind);
+            self.peers.update_dialled_peers(&self.local, &mut self.out);
+        }
+    }
+
+    /// Returns this node's history and the sender's, if both keep one.
+    fn histories<'a>(&self, hello: &'a Hello) -> Option<(History, &'a History)> {
+        self.roll_calls.history(&self.local, &self.consensus, hello.node_id).zip(hello.history.as_deref())
+    }
+
+    fn has_left_behind(&self, member: NodeId, addr: &str) -> bool {
+        self.local.identity.past.left_behind.get(&member).is_some_and(|former| former == addr)
+    }
+
+    /// Whether the roll calls in this `Hello` may be those of a copied cluster. They are not if the operator has given
+    /// this node the sender's new address.
+    fn may_be_from_copied_cluster(&self, hello: &Hello) -> bool {
+        has_departed(&self.local.cluster, hello) && self.local.given.get(&hello.node_id) != Some(&hello.addr)
+    }
+
+    /// Learns from an admitted member's `Hello` which starts the other members have had, in case this log is behind.
+    pub(super) fn hear_roll_calls(&mut self, hello: &Hello) {
+        let Some(history) = hello.history.as_deref() else { return };
+        let is_trusted = self.has_recorded_directory(hello) && !self.may_be_from_copied_cluster(hello);
+        if is_trusted && self.roll_calls.hear(&self.local, history) {
+            self.roll_calls.disconnect_older_copies(&self.local, &mut self.peers, &mut self.out);
         }
     }
 
@@ -112,37 +166,65 @@ impl Core {
         recorded.is_some() && recorded == Uid::from_bytes(&hello.directory) && self.local.is_of_our_cluster(hello)
     }
 
-    /// Returns the response to this `Hello` if its sender is a copy.
-    pub(super) fn refusal_of_copy(&self, hello: &Hello) -> Option<Welcome> {
-        let original_addr = self.peers.copies().original_of(hello.node_id, hello.start)?;
-        Some(Welcome {
-            verdict: Verdict::Copy as i32,
-            reason: is_a_copy(hello.node_id, original_addr),
-            hello: Some(self.hello(hello.node_id)),
-            members: Vec::new(),
-            original_addr: original_addr.to_owned(),
-        })
+    /// Returns the response to this `Hello` if another process is the original of the sender's directory. Nothing
+    /// else in such a `Hello` may be used.
+    pub(super) fn refusal_of_copy(&mut self, hello: &Hello) -> Option<Welcome> {
+        let member = hello.node_id;
+        let original = self.peers.copies().original_of(member, hello.start)?;
+        if self.is_original_rather_than(hello, original) {
+            self.peers.copies_mut().overturn(member, Original::at(&hello.addr, hello));
+            self.out.disconnect.push(member);
+            return None;
+        }
+
+        let original_addr = original.addr.clone();
+        // To a copied cluster, the original looks like an old directory, and `WentBack` would stop it.
+        let (verdict, reason) = if self.is_old_directory(hello) && !self.has_left_behind(member, &hello.addr) {
+            (Verdict::WentBack, is_an_old_directory(member, &hello.addr, &original_addr))
+        } else {
+            (Verdict::Copy, is_a_copy(member, &original_addr))
+        };
+        if self.peers.copies_mut().mark_reported(member, hello.start) {
+            self.out.events.push(Event::PeerRefused { peer: member, reason: reason.clone() });
+        }
+        let own = Some(self.hello(member));
+        Some(Welcome { verdict: verdict as i32, reason, hello: own, members: Vec::new(), original_addr })
     }
 
-    /// Handles a peer's verdict that this node is a copy of the one at `original_addr`.
-    ///
-    /// To the members of a copied cluster, the original looks like the copy. So a node that runs at its recorded
-    /// address accepts the verdict only if it has ever had the other address itself.
+    fn is_original_rather_than(&self, hello: &Hello, other: &Original) -> bool {
+        let (Some((ours, newcomer)), Some(incumbent)) = (self.histories(hello), other.history.as_deref()) else {
+            return false;
+        };
+        let contest = Contest { member: hello.node_id, incumbent, newcomer };
+        contest.is_won_by_newcomer(&ours, !self.may_be_from_copied_cluster(hello))
+    }
+
+    fn is_old_directory(&self, hello: &Hello) -> bool {
+        let Some((ours, theirs)) = self.histories(hello) else { return false };
+        !ours.has_parted_from(theirs) && theirs.is_older_than_known_to(hello.node_id, &ours)
+    }
+
+    /// Handles a peer's verdict that the original of this node's directory runs at `original_addr`.
     pub(super) fn refused_as_copy(&mut self, hello: &Hello, original_addr: &str) {
-        let local = &self.local;
-        let recorded = local.cluster.member(local.id).map(|member| member.addr.as_str());
-        let former = local.identity.past.left_behind.get(&local.id).map(String::as_str);
-        let has_moved = recorded != Some(local.addr.as_str());
-        let is_plausible = has_moved || [recorded, former].contains(&Some(original_addr));
-        if local.is_of_our_cluster(hello) && is_plausible {
-            self.stop_for_good(is_a_copy(local.id, original_addr));
-        } else {
-            let reason = format!(
-                "it belongs to a copy of this cluster, whose node {} runs at {original_addr}; remove its address from \
-                 peers, and create second clusters with raftify_cli snapshot restore",
-                local.id
-            );
-            self.peers.refuse_peer(local, &mut self.out, hello.node_id, reason);
+        let (id, addr) = (self.local.id, self.local.addr.as_str());
+        let recorded = self.local.cluster.member(id).map(|member| member.addr.as_str());
+        let histories = self.histories(hello);
+        let refusal = ReceivedRefusal {
+            member: id,
+            histories: histories.as_ref().map(|(ours, theirs)| (ours, *theirs)),
+            is_own_addr: recorded == Some(addr) && original_addr == addr,
+            may_come_from_there: recorded != Some(addr) || self.has_left_behind(id, original_addr),
+            has_peer_departed: hello.left_behind.get(&id).is_some_and(|left| left == addr)
+                || has_departed(&self.local.cluster, hello),
+        };
+        match Some(refusal.check()).filter(|_| self.local.is_of_our_cluster(hello)) {
+            Some(Standing::Copy) => self.stop_for_good(is_a_copy(id, original_addr)),
+            Some(Standing::OldDirectory) => self.stop_for_good(is_an_old_directory(id, addr, original_addr)),
+            Some(Standing::Split) => drop(self.part_from(hello.node_id, true)),
+            Some(Standing::Unproven) | None => {
+                let reason = is_taken_for_a_copy(id, original_addr);
+                self.peers.refuse_peer(&self.local, &mut self.out, hello.node_id, reason);
+            }
         }
     }
 }

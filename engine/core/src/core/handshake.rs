@@ -31,7 +31,7 @@ impl Core {
             removed: self.local.removed.is_some(),
             found: self.peers.found_itself(&self.local, &self.consensus).map(Uid::to_bytes).unwrap_or_default(),
             cluster_id: self.local.cluster_id().to_owned(),
-            history: self.roll_calls.history(&self.local, &self.consensus).map(Box::new),
+            history: self.roll_calls.history(&self.local, &self.consensus, to).map(Box::new),
             versions: self.program.announced_versions(&self.local),
             language: self.local.config.language.clone(),
             code: self.local.config.code.clone(),
@@ -59,7 +59,7 @@ impl Core {
         let is_recorded = self.local.cluster.recorded_directory(hello.node_id).is_some();
         if verdict.0 == Verdict::Accepted || (verdict.0 == Verdict::Later && is_recorded) {
             match self.roll_calls.check_history(&self.local, &self.consensus, &mut self.peers, hello) {
-                Finding::Accepted => {}
+                Finding::Accepted => self.hear_roll_calls(hello),
                 finding => verdict = self.act_on(hello, finding),
             }
         }
@@ -142,8 +142,7 @@ impl Core {
     /// Handles the response to this node's `Hello`. Returns whether this node may start sending.
     pub fn receive_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> bool {
         if let Some(hello) = &welcome.hello {
-            let is_copy = self.peers.copies().original_of(hello.node_id, hello.start).is_some();
-            if is_copy || is_somebody_elsewhere(&self.local, peer, hello) {
+            if self.refusal_of_copy(hello).is_some() || is_somebody_elsewhere(&self.local, peer, hello) {
                 return false;
             }
             self.peers.meet(&self.local, &mut self.consensus, &mut self.out, peer, hello);
@@ -157,6 +156,10 @@ impl Core {
         let announced_none = self.program.announced_versions(&self.local).is_empty();
         self.program.hear_versions(&self.local, &mut self.out, hello);
         match Verdict::try_from(welcome.verdict) {
+            Ok(Verdict::Copy | Verdict::WentBack) if !welcome.original_addr.is_empty() => {
+                self.refused_as_copy(hello, &welcome.original_addr);
+                false
+            }
             Ok(theirs @ (Verdict::Accepted | Verdict::Later | Verdict::WentBack | Verdict::Parted)) => {
                 // Even if the peer has not accepted us, its `Hello` may be useful: this node may adopt the peer's
                 // cluster, or record the peer's directory.
@@ -179,10 +182,6 @@ impl Core {
                     let told = Some(welcome.reason.clone()).filter(|reason| !reason.is_empty());
                     self.note_removed(told.unwrap_or_else(|| was_removed(self.local.id)));
                 }
-                false
-            }
-            Ok(Verdict::Copy) => {
-                self.refused_as_copy(hello, &welcome.original_addr);
                 false
             }
             Ok(Verdict::WrongDirectory) if self.local.identity.incarnation.is_none() => {

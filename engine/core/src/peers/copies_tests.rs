@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::copies::{Copies, Probe, Screening};
+use super::copies::{Copies, Original, Probe, Screening};
 use super::left_behind::Departure;
 use crate::test_cores::{founders, log, options};
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::log_state::{Identity, LogState};
+use crate::types::roll_call::Present;
 use crate::types::wire::{Hello, Verdict};
 use crate::{founding_digest, Core, CoreOptions, Rng};
 
@@ -193,6 +194,7 @@ fn s50_a_member_that_was_left_behind_is_dialled_once_it_has_dialled() {
 
     node.receive_hello(&started(directory(3), "h:3", "", 30).hello(1));
     assert_eq!(node.poll().peers, Some(addresses("2=n:2 3=h:3")));
+    node.change_cluster(10, |cluster| cluster.member_mut(1).unwrap().addr = "n:1".into());
     assert!(!node.local.identity.past.left_behind.contains_key(&3));
 }
 
@@ -215,9 +217,18 @@ fn s50_addresses_that_a_copy_only_finds_in_later_entries_are_left_behind_too() {
     second.change_cluster(10, |cluster| cluster.put_member(fourth()));
     for node in [&mut first, &mut second] {
         assert!(!node.poll().peers.unwrap().contains_key(&4));
-        node.change_cluster(11, |cluster| cluster.put_member(Member { id: 5, addr: "n:5".into(), ..fourth() }));
+        let own_start = Present { id: node.local.id, start: node.local.start, ..Present::default() };
+        node.change_cluster(11, |cluster| cluster.call(&[own_start]));
+        node.change_cluster(12, |cluster| cluster.put_member(Member { id: 5, addr: "n:5".into(), ..fourth() }));
         assert_eq!(node.poll().peers.unwrap()[&5], "n:5");
     }
+}
+
+#[test]
+fn s50_a_copy_that_lags_does_not_follow_a_move_of_its_original_cluster() {
+    let mut copy = started(directory(1), "n:1", "2=n:2", 11);
+    copy.change_cluster(10, |cluster| cluster.member_mut(3).unwrap().addr = "moved:3".into());
+    assert_eq!(copy.poll().peers, Some(addresses("2=n:2")));
 }
 
 /// Processes of one directory start and end at random, at its recorded address or elsewhere. Their handshakes and the
@@ -251,7 +262,8 @@ fn s50_a_running_process_is_refused_exactly_if_another_answers_its_probe() {
                 (3, Some((start, None))) => probe = Some((start, Some(at_recorded))),
                 (4, Some((start, Some(answer)))) => {
                     let is_copy = answer.is_some_and(|other| other != start);
-                    assert_eq!(copies.probed(2, answer), is_copy, "seed {seed}");
+                    copies.probed(2, answer.map(|start| Original { start, addr: "h:2".into(), history: None }));
+                    assert_eq!(copies.original_of(2, start).is_some(), is_copy, "seed {seed}");
                     refused.extend(is_copy.then_some(start));
                     probe = None;
                 }

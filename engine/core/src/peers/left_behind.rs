@@ -19,7 +19,7 @@ const MAX_ADDR_BYTES: usize = 300;
 type Addresses = BTreeMap<NodeId, String>;
 
 /// What a start of a node does about the addresses in its log.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Departure {
     /// The addresses to leave behind, including the node's own former one.
     pub left_behind: Addresses,
@@ -105,6 +105,13 @@ pub(crate) fn after_handshake(stored: &Addresses, cluster: &ClusterState, hello:
         left_behind.remove(&hello.node_id);
     }
     left_behind
+}
+
+/// Whether the sender of this `Hello` has left behind the address that `cluster` records for the sender. It has then
+/// either moved with its peers, or belongs to a copy of the cluster.
+pub(crate) fn has_departed(cluster: &ClusterState, hello: &Hello) -> bool {
+    let recorded = cluster.member(hello.node_id).map(|member| &member.addr);
+    recorded.is_some() && hello.left_behind.get(&hello.node_id) == recorded
 }
 
 pub(crate) fn recorded_addresses(cluster: &ClusterState) -> Addresses {

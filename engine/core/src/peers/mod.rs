@@ -10,6 +10,7 @@ pub(crate) mod handshake_tests;
 pub(super) mod languages;
 pub(super) mod left_behind;
 pub(super) mod older_copies;
+pub(super) mod original;
 mod reports;
 pub(super) mod rivals;
 #[cfg(test)]

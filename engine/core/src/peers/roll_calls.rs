@@ -13,7 +13,7 @@
 //! The records and their comparisons are in `crate::types::roll_call`.
 
 use std::borrow::Cow;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message as _;
 
@@ -40,6 +40,8 @@ const MAX_TERMS: usize = 64;
 pub(crate) struct RollCalls {
     /// The calls in the log that are not applied yet, in log order.
     ahead: VecDeque<Present>,
+    /// For each other member, the newest call in the handshakes of admitted members. A log that is behind lacks it.
+    heard: BTreeMap<NodeId, Present>,
     /// The commit index at startup. The stored membership may be older, since it dates from its last change.
     began_with: u64,
     /// Whether the leader has to check if a call is due.
@@ -134,6 +136,34 @@ impl RollCalls {
         newest
     }
 
+    /// Notes the calls in an admitted member's history. Returns whether any of them is newer than this node knew.
+    ///
+    /// A node that runs with `accept_older_copy` notes none, because the cluster may abandon the logs that have them.
+    pub(crate) fn hear(&mut self, local: &Local, history: &History) -> bool {
+        if local.config.accept_older_copy {
+            return false;
+        }
+        let mut is_news = false;
+        for id in local.cluster.member_ids().filter(|id| *id != local.id) {
+            let Some(call) = history.newest_call(id) else { continue };
+            if self.newest_known_call(local, id).is_none_or(|known| known.position() < call.position()) {
+                self.heard.insert(id, *call);
+                is_news = true;
+            }
+        }
+        is_news
+    }
+
+    /// The call of this member that this node has only heard of, unless its log has one that is at least as new.
+    fn heard_call(&self, local: &Local, id: NodeId) -> Option<&Present> {
+        let logged = self.newest_call(local, id);
+        self.heard.get(&id).filter(|heard| logged.is_none_or(|logged| logged.position() < heard.position()))
+    }
+
+    fn newest_known_call<'a>(&'a self, local: &'a Local, id: NodeId) -> Option<&'a Present> {
+        self.heard_call(local, id).or_else(|| self.newest_call(local, id))
+    }
+
     pub fn commit_index_at_start(&self) -> u64 {
         self.began_with
     }
@@ -142,8 +172,9 @@ impl RollCalls {
         self.due = true;
     }
 
-    /// This node's history, for its `Hello`; `None` if its directory keeps none.
-    pub(crate) fn history(&self, local: &Local, consensus: &Consensus) -> Option<History> {
+    /// This node's history, for its `Hello` to `peer`; `None` if its directory keeps none. A call that this node has
+    /// only heard of is passed on to no member but the one that it records.
+    pub(crate) fn history(&self, local: &Local, consensus: &Consensus, peer: NodeId) -> Option<History> {
         let starts = local.identity.past.starts.clone();
         // Raft may know of a higher commit index, but the calls up to there have not been read yet.
         let committed = local.core_applied.max(self.began_with);
@@ -152,6 +183,8 @@ impl RollCalls {
             cluster.to_mut().call(&[*call]);
         }
         let term = consensus.term_at(committed).unwrap_or(0);
+        let mut ahead = self.newest();
+        ahead.extend(self.heard_call(local, peer));
         (!starts.is_empty()).then(|| History {
             starts,
             term,
@@ -161,7 +194,7 @@ impl RollCalls {
             last: consensus.last_index(),
             aged: false,
             called: cluster.called().to_vec(),
-            ahead: self.newest(),
+            ahead,
             accepted: local.config.accept_older_copy,
         })
     }
@@ -174,10 +207,10 @@ impl RollCalls {
         peers: &mut PeerTable,
         hello: &Hello,
     ) -> Finding {
-        let (Some(ours), Some(theirs)) = (self.history(local, consensus), hello.history.as_deref()) else {
+        let peer = hello.node_id;
+        let (Some(ours), Some(theirs)) = (self.history(local, consensus, peer), hello.history.as_deref()) else {
             return Finding::Accepted;
         };
-        let peer = hello.node_id;
         // The peer may have recorded an earlier, wiped directory for this node. Its roll calls then refer to
         // that directory, and the directory check reports the problem.
         let means_us = Uid::from_bytes(&hello.recorded).is_none_or(|recorded| recorded == local.identity.directory);
@@ -215,7 +248,8 @@ impl RollCalls {
     /// arrived after their last handshake.
     pub(crate) fn disconnect_older_copies(&self, local: &Local, peers: &mut PeerTable, out: &mut Actions) {
         for (id, info) in &mut peers.infos {
-            if info.past.as_ref().zip(self.newest_call(local, *id)).is_some_and(|(past, call)| past.has_lost(call)) {
+            let call = self.newest_known_call(local, *id);
+            if info.past.as_ref().zip(call).is_some_and(|(past, call)| past.has_lost(call)) {
                 info.is_suspect = true;
                 out.disconnect.push(*id);
             }

@@ -339,7 +339,7 @@ fn s21_a_start_counts_what_is_committed_as_its_past_before_it_has_applied_it() {
     let roll = |start| RollCall { present: vec![call(1, start, 0, (0, 0))] }.encode_to_vec().into();
     let entries = (10..=12).map(|index| Entry { data: roll(index), ..called_at(index) }).collect();
     let core = Core::new(CoreOptions { entries, ..options(state) }).unwrap();
-    let history = core.roll_calls.history(&core.local, &core.consensus).unwrap();
+    let history = core.roll_calls.history(&core.local, &core.consensus, 2).unwrap();
     assert_eq!((history.term, history.index, history.last), (2, 11, 12));
     assert_eq!(history.called, [call(1, 11, 0, (2, 11))]);
     assert!(!history.has_lost(&call(1, 6, 0, (2, 11))) && history.has_lost(&call(1, 6, 0, (2, 12))));
@@ -353,7 +353,7 @@ fn s21_a_directory_that_was_started_thousands_of_times_knows_an_older_copy_again
     core.local.identity.past.starts = (10_000..14_095).chain([7]).collect();
     let later = call(1, 9, 0, (3, 12));
     assert!(
-        !core.roll_calls.history(&core.local, &core.consensus).unwrap().has_lost(&later),
+        !core.roll_calls.history(&core.local, &core.consensus, 2).unwrap().has_lost(&later),
         "it may have forgotten that start"
     );
     core.receive_hello(&greeting(2, 20, vec![]));
@@ -364,7 +364,7 @@ fn s21_a_directory_that_was_started_thousands_of_times_knows_an_older_copy_again
     let starts = &write.identity.as_ref().unwrap().past.starts;
     assert_eq!((starts.len(), starts.last()), (2048, Some(&7)));
     assert_eq!(write.hard_state.as_ref().map(|state| state.commit), Some(11), "later calls are after this index");
-    assert!(core.roll_calls.history(&core.local, &core.consensus).unwrap().has_lost(&later));
+    assert!(core.roll_calls.history(&core.local, &core.consensus, 2).unwrap().has_lost(&later));
 }
 
 fn called_at(index: u64) -> Entry {
@@ -382,7 +382,7 @@ fn s21_a_history_lists_only_the_terms_of_committed_entries() {
     sent(&mut core);
     let newest = |core: &Core| {
         core.roll_calls
-            .history(&core.local, &core.consensus)
+            .history(&core.local, &core.consensus, 2)
             .unwrap()
             .terms
             .last()

@@ -140,10 +140,10 @@ pub(crate) struct PeerTable {
     pub(super) parted: BTreeSet<NodeId>,
     pub(super) reports: Reports,
     pub(super) copies: Copies,
-    /// This node's former address, until a probe has found no original there (S50, running copies).
-    pub(super) own_probe: Option<String>,
-    /// The last index of the log, if this start has left the recorded addresses behind. Otherwise 0.
-    pub(super) departed_at: u64,
+    /// This start's departure, until its probe has found no original at the former address (S50, running copies).
+    pub(super) unconfirmed_departure: Option<Departure>,
+    /// Whether this start has left the recorded addresses behind, as opposed to an earlier one.
+    pub(super) has_just_departed: bool,
 }
 
 impl PeerTable {
@@ -183,25 +183,30 @@ impl PeerTable {
         &mut self.copies
     }
 
-    /// Notes what this start has decided about the recorded addresses, given a log that ends at `last_index`.
-    pub fn depart(&mut self, departure: &Departure, last_index: u64) {
-        self.own_probe.clone_from(&departure.probe);
-        self.departed_at = if departure.is_new { last_index } else { 0 };
+    /// Notes what this start has decided about the recorded addresses.
+    pub fn depart(&mut self, departure: &Departure) {
+        self.unconfirmed_departure = departure.probe.is_some().then(|| departure.clone());
+        self.has_just_departed = departure.is_new;
     }
 
-    /// Whether this start has left the recorded addresses behind, and its log already had the entry at `index`.
-    pub fn precedes_departure(&self, index: u64) -> bool {
-        index <= self.departed_at
+    /// Whether the entry that follows `cluster` may have been appended before this start left the recorded addresses
+    /// behind. Only a roll call of this start proves that it was not.
+    pub(crate) fn may_precede_departure(&self, local: &Local, cluster: &ClusterState) -> bool {
+        self.has_just_departed && !cluster.called().iter().any(|call| (call.id, call.start) == (local.id, local.start))
+    }
+
+    /// Whether this node has the address of a member from its `peers` or from a handshake, and not only from the log.
+    pub(crate) fn was_told_addr(&self, local: &Local, id: NodeId, addr: &String) -> bool {
+        [local.given.get(&id), self.learned_addrs.get(&id)].contains(&Some(addr))
     }
 
     pub fn own_probe(&self) -> Option<&str> {
-        self.own_probe.as_deref()
+        self.unconfirmed_departure.as_ref()?.probe.as_deref()
     }
 
-    /// Starts dialling the members, because no original has answered at this node's former address.
-    pub fn end_own_probe(&mut self, local: &Local, out: &mut Actions) {
-        self.own_probe = None;
-        self.update_dialled_peers(local, out);
+    /// Returns the departure that has waited, because no original has answered at this node's former address.
+    pub fn end_own_probe(&mut self) -> Option<Departure> {
+        self.unconfirmed_departure.take()
     }
 
     pub fn info(&self, id: NodeId) -> Option<&PeerInfo> {
@@ -482,7 +487,7 @@ impl PeerTable {
         if id == local.id {
             return local.addr.clone();
         }
-        if self.own_probe.is_some() {
+        if self.own_probe().is_some() {
             return String::new();
         }
         let configured = match local.cluster.member(id) {
@@ -502,12 +507,12 @@ impl PeerTable {
 
     /// Whether a recorded address may lead to the cluster that this node was copied from (S50, running copies).
     fn is_withheld(&self, local: &Local, member: &Member) -> bool {
-        self.own_probe.is_some() || local.identity.past.left_behind.get(&member.id) == Some(&member.addr)
+        self.own_probe().is_some() || local.identity.past.left_behind.get(&member.id) == Some(&member.addr)
     }
 
     /// Explains why this node has no address for a member, if that is so.
     pub(crate) fn why_not_dialled(&self, local: &Local, member: &Member) -> Option<String> {
-        let is_left_behind = self.own_probe.is_none() && self.is_withheld(local, member);
+        let is_left_behind = self.own_probe().is_none() && self.is_withheld(local, member);
         (is_left_behind && self.addr_of(local, member.id).is_empty()).then(|| not_dialled(member.id, &member.addr))
     }
 

@@ -125,7 +125,8 @@ pub struct History {
     /// For each member, its newest roll call record up to `index`.
     #[prost(message, repeated, tag = "7")]
     pub called: Vec<Present>,
-    /// The roll calls after `index`. They are in the node's log, but may still be overwritten.
+    /// The roll calls that the node does not know to be committed. They are in its log after `index`. One that
+    /// records the receiver may instead be in another member's log.
     #[prost(message, repeated, tag = "8")]
     pub ahead: Vec<Present>,
     /// Whether the operator allows the node to participate even if its directory is an older copy
@@ -160,19 +161,28 @@ impl History {
         self.ahead.iter().rev().chain(&self.called).find(|present| present.id == id)
     }
 
+    /// Whether the directory has certainly never had this start.
+    pub fn lacks_start(&self, start: u64) -> bool {
+        self.starts.len() < MAX_STARTS && !self.starts.contains(&start)
+    }
+
     /// Whether the node has lost what this roll call records about it: the start, or acknowledged entries. An
     /// unknown start counts only if the roll call is after the node's known commit position. An earlier roll
     /// call is either in its history, or was never committed.
     pub fn has_lost(&self, call: &Present) -> bool {
-        let knows_all = self.starts.len() < MAX_STARTS;
         // If a release that keeps no starts ran in between, the node's log may still record the earlier ones.
         let named = |own: &Present| (own.id, own.start) == (call.id, call.start);
-        let known = self.starts.contains(&call.start) || self.ahead.iter().any(named);
-        let forgotten = knows_all && !known && call.position() > self.committed();
+        let is_unknown = self.lacks_start(call.start) && !self.ahead.iter().any(named);
+        let forgotten = is_unknown && call.position() > self.committed();
         // The node was accepted in an earlier start, and its log has the call that says so.
         let settled = |own: &Present| own.accepted && own.id == call.id && own.position() > call.position();
         let accepted = self.accepted || self.ahead.iter().any(settled);
         !accepted && (forgotten || (call.acknowledged > self.last && !self.aged))
+    }
+
+    /// Whether this history of node `id` has lost what another node's newest roll call records about it.
+    pub fn is_older_than_known_to(&self, id: NodeId, other: &History) -> bool {
+        other.newest_call(id).is_some_and(|call| self.has_lost(call))
     }
 
     /// Whether the two nodes' committed entries conflict. Both nodes reach the same verdict.

@@ -169,7 +169,7 @@ pub struct Welcome {
     /// dials any that its own log lacks.
     #[prost(message, repeated, tag = "4")]
     pub members: Vec<Member>,
-    /// With [`Verdict::Copy`], the address at which the original has answered.
+    /// The address of the original, if the sender is refused because another process runs its directory.
     #[prost(string, tag = "5")]
     pub original_addr: String,
 }
