@@ -16,6 +16,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod canaries;
+mod copies;
 mod departures;
 mod doubts;
 mod failover;

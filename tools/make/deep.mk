@@ -49,7 +49,7 @@ deep-seeds: SEED := $(shell date +%s)
 deep-seeds: $(OPTIMISED) ## deep: both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
 	@echo "to repeat this run: make deep-seeds SEED=$(SEED)"
 	@$(MAKE) sim SEED=$(SEED) SIM_SEEDS=1500 LONG_SEEDS=40
-	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=1000 cargo test $(RUST_SIM) -- departures::
+	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=1000 cargo test $(RUST_SIM) -- departures:: copies::
 	cargo test $(RUST) --no-fail-fast --lib -- --quiet
 	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -n 3 --dist=loadfile -m seeded
 	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=340 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
