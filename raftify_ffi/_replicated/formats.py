@@ -20,7 +20,7 @@ CLASS_FORMAT: Final = 2
 #: The newest format that changed `SqliteStore`.
 SQL_FORMAT: Final = 3
 #: The newest format that this release supports.
-NEWEST_FORMAT: Final = 8
+NEWEST_FORMAT: Final = 9
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
