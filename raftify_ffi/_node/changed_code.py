@@ -1,4 +1,4 @@
-"""Connects a node to the checks of its release in `_replicated/releases/` (S29, changed code)."""
+"""Connects a node to the checks of its release in `_checks/releases/` (S29, changed code)."""
 
 from __future__ import annotations
 

@@ -1,28 +1,34 @@
 """What runs a class and compares its releases, for nodes and the testing tools."""
 
+from ..._checks.mistakes.findings import Finding
+from ..._checks.mistakes.replay import differing_replay
+from ..._checks.releases.cluster_check import ClusterView, Outcome
+from ..._checks.releases.comparison import Comparison, unused_upgrade
+from ..._checks.releases.dry_run import first_difference
+from ..._checks.releases.hash_comparison import CannotCheck, HashComparison, ReplayDifference
+from ..._checks.releases.hashing.fingerprint import fingerprint_of
+from ..._checks.releases.log_replay import LogReplay, ReplayedEntry, UnsupportedEntry
+from ..._checks.releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict, listed_commands
+from ..._checks.releases.record import Record, read_record, record_archived_code, record_recovered_code
+from ..._checks.releases.refusals import check_directory, check_row_defaults, conflict_with_member
+from ..._checks.releases.release import Announcement, Release, Start, release_of
+from ..._checks.releases.replay_reports import difference_text, unchecked_text
+from ..._checks.releases.reports import (
+    MemberDifferences,
+    ReplayedChanges,
+    members_text,
+    uninspectable_text,
+    waiting_text,
+)
+from ..._checks.releases.source_reader import source_digests_of
+from ..._checks.releases.source_syntax import digest_module
+from ..._checks.releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
 from ..machine.checkpoints import ReplayChecks
 from ..machine.code_checks import CodeChecks
 from ..machine.host import MachineHost
 from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine, machine_of
 from ..machine.queries import answer_local_query
-from ..mistakes.findings import Finding
-from ..mistakes.replay import differing_replay
-from ..releases.cluster_check import ClusterView, Outcome
-from ..releases.comparison import Comparison, unused_upgrade
-from ..releases.dry_run import first_difference
-from ..releases.hash_comparison import CannotCheck, HashComparison, ReplayDifference
-from ..releases.hashing.fingerprint import fingerprint_of
-from ..releases.log_replay import LogReplay, ReplayedEntry, UnsupportedEntry
-from ..releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict, listed_commands
-from ..releases.record import Record, read_record, record_archived_code, record_recovered_code
-from ..releases.refusals import check_directory, check_row_defaults, conflict_with_member
-from ..releases.release import Announcement, Release, Start, release_of
-from ..releases.replay_reports import difference_text, unchecked_text
-from ..releases.reports import MemberDifferences, ReplayedChanges, members_text, uninspectable_text, waiting_text
-from ..releases.source_reader import source_digests_of
-from ..releases.source_syntax import digest_module
-from ..releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
 from ..size.estimate import TIME_SHARE
 from ..versions.preflight import needs_carry_over
 from ..versions.schema import Change

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..mistakes.findings import Finding
+from ..._checks.mistakes.findings import Finding
 from .checkpoints import ReplayChecks
 from .code_checks import CodeChecks
 

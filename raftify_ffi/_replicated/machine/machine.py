@@ -17,6 +17,12 @@ from ..._apply.faults import has_memory
 from ..._capacity.admission import WorkShare
 from ..._capacity.limits import Limits
 from ..._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
+from ..._checks.mistakes.calls import find_calls
+from ..._checks.mistakes.changed_rows import RowCheck
+from ..._checks.mistakes.findings import Findings
+from ..._checks.mistakes.query_writes import find_query_writes
+from ..._checks.mistakes.shared_objects import find_shared_objects
+from ..._checks.mistakes.suspended_handlers import find_suspended_handlers
 from ..._errors import InvalidConfig, Refused, WrongDirectory
 from ..._ffi.logs import raft_log
 from ..._model.call_format import is_call
@@ -39,12 +45,6 @@ from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
 from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
 from ..index_gaps import MIN_GAP, IndexGap, merged
-from ..mistakes.calls import find_calls
-from ..mistakes.changed_rows import RowCheck
-from ..mistakes.findings import Findings
-from ..mistakes.query_writes import find_query_writes
-from ..mistakes.shared_objects import find_shared_objects
-from ..mistakes.suspended_handlers import find_suspended_handlers
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
 from ..snapshot.rows import Pacer, Reading, head_of, snapshot_of

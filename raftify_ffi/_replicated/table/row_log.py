@@ -1,4 +1,4 @@
-"""Records the rows that one command reads and writes, for `mistakes/changed_rows.py`."""
+"""Records the rows that one command reads and writes, for `_checks/mistakes/changed_rows.py`."""
 
 from __future__ import annotations
 

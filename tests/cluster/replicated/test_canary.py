@@ -13,8 +13,8 @@ import pytest
 
 from raftify_ffi import MembershipError, NotLeader, RaftServiceClient
 from raftify_ffi._archive.directory import Directory
+from raftify_ffi._checks.releases.state_hashes import StateHashes
 from raftify_ffi._ffi.offline import inspect
-from raftify_ffi._replicated.releases.state_hashes import StateHashes
 from support.archive.archiver import archived, archiving
 from support.harness import LoopCluster
 from support.polling import TIMEOUT, until

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Closed, DirectoryInUse, Raft, RaftError, WrongDirectory
+from raftify_ffi._checks.releases.state_hashes import StateHashes
 from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.releases.state_hashes import StateHashes
 from support.harness import QUICK_ELECTIONS, LoopCluster, free_addrs, quick_config
 from support.plugins.full_disks import Filler
 from support.polling import until

@@ -12,9 +12,9 @@ from pydantic import BaseModel, Field, PositiveInt
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from raftify_ffi import Json, Replicated, Table, command
+from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.versions.requested_format import requested_format
 from support.replicated.replica import Replica
 

@@ -30,7 +30,7 @@ NODE_MODULES = {
     "raftify_ffi._node",
     "raftify_ffi._replicated.digest",
     "raftify_ffi._replicated.machine",
-    "raftify_ffi._replicated.releases",
+    "raftify_ffi._checks.releases",
     "raftify_ffi._replicated.size",
     "raftify_ffi._replicated.snapshot",
     "raftify_ffi.compat",

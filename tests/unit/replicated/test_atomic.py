@@ -10,10 +10,10 @@ from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument, Refused, WrongDirectory
 from raftify_ffi._apply.faults import is_node_fault
+from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition import transactions
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of, versions_of
-from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.snapshot.rows import head_of
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi._replicated.table.changes import RowLimit

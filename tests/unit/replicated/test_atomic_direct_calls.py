@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from raftify_ffi import InvalidConfig
+from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition import transactions
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.table.changes import RowLimit
 from support.replicated.atomic_bank import BANK, HOOK, MIGRATION, NOTE, PLAIN, WITH_DICT, balances, running
 from support.replicated.releases import IMPORTS, Load, edited

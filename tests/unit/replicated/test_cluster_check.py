@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from raftify_ffi._replicated.releases.cluster_check import ClusterView, Outcome
-from raftify_ffi._replicated.releases.release import Start
+from raftify_ffi._checks.releases.cluster_check import ClusterView, Outcome
+from raftify_ffi._checks.releases.release import Start
 
 
 class Cluster:

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Refused, Replicated, kit
+from raftify_ffi._checks.mistakes.calls import find_calls
+from raftify_ffi._checks.mistakes.object_walk import objects_in_state
+from raftify_ffi._checks.mistakes.query_writes import find_query_writes
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.mistakes.calls import find_calls
-from raftify_ffi._replicated.mistakes.object_walk import objects_in_state
-from raftify_ffi._replicated.mistakes.query_writes import find_query_writes
 from support.harness import one_node
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
@@ -821,5 +821,5 @@ def test_the_kit_which_the_adapters_use_gets_no_warning(monkeypatch: pytest.Monk
     assert calls_in(kit.SharedState) == []
 
     # The library's code is normally not read.
-    monkeypatch.setattr("raftify_ffi._replicated.mistakes.calls.is_application", lambda name, *_: "raftify" in name)
+    monkeypatch.setattr("raftify_ffi._checks.mistakes.calls.is_application", lambda name, *_: "raftify" in name)
     assert calls_in(kit.SharedState) == []

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from raftify_ffi._checks.mistakes.calls import find_calls
+from raftify_ffi._checks.mistakes.query_writes import find_query_writes
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.mistakes.calls import find_calls
-from raftify_ffi._replicated.mistakes.query_writes import find_query_writes
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica

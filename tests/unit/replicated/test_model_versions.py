@@ -10,10 +10,10 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, WrongDirectory
+from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
 from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 from support.replicated.digest_passes import differences
 from support.replicated.models import described
 from support.replicated.releases import Load

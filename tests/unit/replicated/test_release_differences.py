@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from raftify_ffi._checks.releases.comparison import Comparison
+from raftify_ffi._checks.releases.hashing.code_hashes import Body, Fingerprint
+from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
+from raftify_ffi._checks.releases.policy import Policy
+from raftify_ffi._checks.releases.release import Release, release_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.releases.comparison import Comparison
-from raftify_ffi._replicated.releases.hashing.code_hashes import Body, Fingerprint
-from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
-from raftify_ffi._replicated.releases.policy import Policy
-from raftify_ffi._replicated.releases.release import Release, release_of
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 

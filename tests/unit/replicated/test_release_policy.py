@@ -12,18 +12,18 @@ import msgspec
 import pytest
 
 from raftify_ffi import WrongDirectory
+from raftify_ffi._checks.releases.comparison import Comparison
+from raftify_ffi._checks.releases.hashing import code_walk
+from raftify_ffi._checks.releases.hashing.code_hashes import Body, Fingerprint
+from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
+from raftify_ffi._checks.releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict
+from raftify_ffi._checks.releases.record import Record, read_record
+from raftify_ffi._checks.releases.refusals import check_directory, conflict_with_member
+from raftify_ffi._checks.releases.release import MAX_ANNOUNCED_BYTES, Announcement, Release, Start, release_of
+from raftify_ffi._checks.releases.source_reader import source_digests_of
 from raftify_ffi._replicated.codec import annotations as type_analysis
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.releases.comparison import Comparison
-from raftify_ffi._replicated.releases.hashing import code_walk
-from raftify_ffi._replicated.releases.hashing.code_hashes import Body, Fingerprint
-from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
-from raftify_ffi._replicated.releases.policy import Action, Likeness, Occasion, Pair, Policy, Verdict
-from raftify_ffi._replicated.releases.record import Record, read_record
-from raftify_ffi._replicated.releases.refusals import check_directory, conflict_with_member
-from raftify_ffi._replicated.releases.release import MAX_ANNOUNCED_BYTES, Announcement, Release, Start, release_of
-from raftify_ffi._replicated.releases.source_reader import source_digests_of
 from support.replicated.release_pairs import programs
 from support.replicated.releases import Load
 from support.replicated.releases import load as load

@@ -16,11 +16,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
+from raftify_ffi._checks.releases.source_digests import SourceChange, SourceDigests, listed_edits
+from raftify_ffi._checks.releases.source_reader import source_digests_of
+from raftify_ffi._checks.releases.source_syntax import digest_module
 from raftify_ffi._replicated.machine.machine import machine_of
-from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
-from raftify_ffi._replicated.releases.source_digests import SourceChange, SourceDigests, listed_edits
-from raftify_ffi._replicated.releases.source_reader import source_digests_of
-from raftify_ffi._replicated.releases.source_syntax import digest_module
 
 BILLING = """
 from raftify_ffi import Replicated, command, query, query as read

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from raftify_ffi._replicated.releases.state_hashes import HashedSlice, ReleaseIds, StateHashes
+from raftify_ffi._checks.releases.state_hashes import HashedSlice, ReleaseIds, StateHashes
 
 
 def hashed(index: int, *, is_first: bool = True, is_last: bool = True) -> HashedSlice:

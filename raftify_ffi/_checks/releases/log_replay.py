@@ -10,8 +10,8 @@ from ..._apply.offline import apply_command, restore_snapshot
 from ..._bridge.recording import Activation, Recording
 from ..._model.store import Applied, placed
 from ..._model.store_interface import Store
-from ..machine.host import MachineHost
-from ..machine.machine import Machine
+from ..._replicated.machine.host import MachineHost
+from ..._replicated.machine.machine import Machine
 
 _Entry = Activation | tuple[bytes, Applied]
 

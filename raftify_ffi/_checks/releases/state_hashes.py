@@ -15,7 +15,7 @@ import msgspec
 
 from ..._apply.digest_slice import FINER_PREFIX
 from ..._model.digests import StateDigest
-from ..machine.machine import Machine
+from ..._replicated.machine.machine import Machine
 from .hashing.code_hashes import Fingerprint
 from .release import Release
 from .source_digests import SourceDigests

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..definition.interface import Interface
+from ..._replicated.definition.interface import Interface
 from .findings import Check, Finding
 from .silencing import is_state_field_silenced
 

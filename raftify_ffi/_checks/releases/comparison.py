@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 
 import msgspec
 
-from ..versions.schema import Change, schema_changes
+from ..._replicated.versions.schema import Change, schema_changes
 from .hashing.code_hashes import DEFAULT_PREFIX, UPGRADE, shown_name
 from .policy import Action, Occasion, Pair
 

@@ -6,8 +6,8 @@ from typing import Any
 
 from ..._errors import WrongDirectory
 from ..._model.config import DOWNTIME_PREFIX
-from ..definition.interface import Interface
-from ..versions.schema import Change, listed
+from ..._replicated.definition.interface import Interface
+from ..._replicated.versions.schema import Change, listed
 from .comparison import Comparison
 from .hashing.code_hashes import DEFAULT_PREFIX
 from .policy import Action, Occasion, Pair, listed_commands

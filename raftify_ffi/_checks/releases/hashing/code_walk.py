@@ -23,18 +23,18 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
+from ...._replicated.codec.additions import marked_fields
+from ...._replicated.codec.compare import field_names, is_immutable
+from ...._replicated.codec.defaults import equals_default, is_constant_factory
+from ...._replicated.codec.model_fields import model_fields
+from ...._replicated.codec.since import ADDED_MEMBERS
+from ...._replicated.definition.direct_calls import as_written
+from ...._replicated.definition.interface import ALARM_HANDLER
+from ...._replicated.definition.layout import Layout
+from ...._replicated.definition.methods import Method
+from ...._replicated.definition.replicated import layout_of
+from ...._replicated.versions.sources import Source, source_of, syntax_of
 from ...._util.models import is_model
-from ...codec.additions import marked_fields
-from ...codec.compare import field_names, is_immutable
-from ...codec.defaults import equals_default, is_constant_factory
-from ...codec.model_fields import model_fields
-from ...codec.since import ADDED_MEMBERS
-from ...definition.direct_calls import as_written
-from ...definition.interface import ALARM_HANDLER
-from ...definition.layout import Layout
-from ...definition.methods import Method
-from ...definition.replicated import layout_of
-from ...versions.sources import Source, source_of, syntax_of
 from .application import PACKAGE, Application
 from .code_hashes import (
     BYTECODE_PREFIX,

@@ -17,10 +17,10 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
+from ..._replicated.definition.interface import Interface
 from ..._util.imported_files import checksum_of, globals_of, may_be_replaced, packages_of, read_file
 from ..._util.module_origins import is_application
 from ..._util.package_files import IS_FROZEN
-from ..definition.interface import Interface
 from .source_digests import OWN_MODULE, ModuleDigests, SourceDigests
 from .source_syntax import digest_module, digest_of
 

@@ -20,18 +20,18 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from ...._replicated.codec.added_values import types_within
+from ...._replicated.codec.annotations import kind_at
+from ...._replicated.codec.type_info import type_info
+from ...._replicated.codec.values import Codec
+from ...._replicated.definition.interface import ALARM_HANDLER, Interface
+from ...._replicated.definition.layout import Field, Marked, Part
+from ...._replicated.definition.replicated import layout_of
+from ...._replicated.definition.signature import Signature
+from ...._replicated.definition.upgrades import has_upgrade
+from ...._replicated.machine.code_checks import command_name
+from ...._replicated.versions.preflight import is_upgrade_called
 from ...._util.canonical import ordered
-from ...codec.added_values import types_within
-from ...codec.annotations import kind_at
-from ...codec.type_info import type_info
-from ...codec.values import Codec
-from ...definition.interface import ALARM_HANDLER, Interface
-from ...definition.layout import Field, Marked, Part
-from ...definition.replicated import layout_of
-from ...definition.signature import Signature
-from ...definition.upgrades import has_upgrade
-from ...machine.code_checks import command_name
-from ...versions.preflight import is_upgrade_called
 from .application import Application
 from .code_hashes import DEFAULT_PREFIX, UNKNOWN_HASH, UPGRADE, Body, Fingerprint, hook_name, short_hash
 from .code_walk import VersionWalk, Walk, any_constant, plain_constant

@@ -16,13 +16,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from ..._replicated.definition.interface import ALARM_HANDLER, Interface
+from ..._replicated.definition.replicated import Replicated
+from ..._replicated.definition.upgrades import has_upgrade
+from ..._replicated.timed import Timed
+from ..._replicated.versions.sources import source_of
 from ..._util.models import is_model
 from ..._util.module_origins import is_application
-from ..definition.interface import ALARM_HANDLER, Interface
-from ..definition.replicated import Replicated
-from ..definition.upgrades import has_upgrade
-from ..timed import Timed
-from ..versions.sources import source_of
 from .counters import drawn_counter, increased_counters
 from .fallbacks import Arguments, Parameters, Values
 from .findings import Check, Finding

@@ -6,8 +6,8 @@ import ast
 from collections.abc import Iterator
 from typing import Any, Final
 
+from ..._replicated.codec.model_fields import model_fields
 from ..._util.models import is_model
-from ..codec.model_fields import model_fields
 from .fallbacks import Arguments
 from .names import Bound, Instance, Scope, class_of, is_a
 

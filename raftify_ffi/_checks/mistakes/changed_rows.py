@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from ..definition.atomic_classes import derives_from_kit, has_parts
-from ..definition.interface import Interface
-from ..table.field import TableType
-from ..table.row_log import RowLog, RowUse
-from ..table.typed import Table
+from ..._replicated.definition.atomic_classes import derives_from_kit, has_parts
+from ..._replicated.definition.interface import Interface
+from ..._replicated.table.field import TableType
+from ..._replicated.table.row_log import RowLog, RowUse
+from ..._replicated.table.typed import Table
 from .findings import Check, Finding
 from .object_walk import objects_in_state, objects_within
 from .silencing import is_field_silenced

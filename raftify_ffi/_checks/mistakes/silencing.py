@@ -9,8 +9,8 @@ import linecache
 from contextlib import suppress
 from typing import Any
 
+from ..._replicated.definition.interface import Interface
 from ..._util.ignore_comments import IGNORE_COMMENT, has_ignore_comment
-from ..definition.interface import Interface
 from .findings import Check
 
 

@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from itertools import zip_longest
 from typing import NamedTuple
 
-from ..digest.passes import ClassDigests
-from ..machine.machine import Machine
-from ..snapshot.rows import Pacer
+from ..._replicated.digest.passes import ClassDigests
+from ..._replicated.machine.machine import Machine
+from ..._replicated.snapshot.rows import Pacer
 from .state_hashes import HashedSlice
 
 

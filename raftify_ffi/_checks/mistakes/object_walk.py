@@ -13,9 +13,9 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice, repeat
 from typing import Any, Final, NamedTuple
 
-from ..codec.compare import field_names, is_frozen
-from ..context import attributes_of
-from ..definition.replicated import Replicated, layout_of
+from ..._replicated.codec.compare import field_names, is_frozen
+from ..._replicated.context import attributes_of
+from ..._replicated.definition.replicated import Replicated, layout_of
 
 _MAX_OBJECTS: Final = 12_000
 _MAX_OBJECTS_PER_PLACE: Final = 1_000

@@ -8,7 +8,7 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from ..context import RESERVED_ATTRIBUTE
+from ..._replicated.context import RESERVED_ATTRIBUTE
 from .names import Scope, class_of
 from .syntax import variable_name
 

@@ -11,10 +11,10 @@ from collections import Counter
 from contextlib import suppress
 from typing import Any, Final
 
-from ..definition.interface import Interface
-from ..definition.methods import Query
-from ..definition.replicated import Replicated, layout_of
-from ..versions.sources import source_of
+from ..._replicated.definition.interface import Interface
+from ..._replicated.definition.methods import Query
+from ..._replicated.definition.replicated import Replicated, layout_of
+from ..._replicated.versions.sources import source_of
 from .findings import Check, Finding
 from .names import Attributes, Instance, Scope, class_of, is_a
 from .silencing import is_line_silenced

@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from ..definition.methods import Method
-from ..definition.replicated import Replicated, layout_of
+from ..._replicated.definition.methods import Method
+from ..._replicated.definition.replicated import Replicated, layout_of
 
 UNKNOWN: Final[Any] = object()
 

@@ -11,7 +11,7 @@ import types
 import uuid
 from typing import Any, Final, NamedTuple
 
-from ..random import EntryRandom
+from ..._replicated.random import EntryRandom
 from .names import class_of, is_a
 
 _NOW: Final = "Use self.raft.now instead"

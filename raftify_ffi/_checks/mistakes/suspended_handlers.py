@@ -7,8 +7,8 @@ import inspect
 from collections.abc import Callable
 from contextlib import suppress
 
-from ..definition.interface import Interface
-from ..timed import Timed
+from ..._replicated.definition.interface import Interface
+from ..._replicated.timed import Timed
 from .findings import Check, Finding
 from .silencing import is_line_silenced
 

@@ -9,8 +9,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ..definition.interface import Interface
-from ..versions.schema import Schema, schema_of
+from ..._replicated.definition.interface import Interface
+from ..._replicated.versions.schema import Schema, schema_of
 from .hashing.code_hashes import Fingerprint, short_hash, shown_name
 from .source_digests import SourceDigests
 

@@ -1,0 +1,5 @@
+"""The checks of a class's code.
+
+- `releases/`: whether two releases of an application may apply the same log.
+- `mistakes/`: the warnings about mistakes in a class.
+"""
