@@ -77,7 +77,7 @@ def _excess(limit: Limit, growth: int = 0) -> int:
 
 
 class Eviction:
-    """The evictions that one node's limits call for. `_node/eviction.py` proposes them."""
+    """The evictions that one node's limits call for. `_node/classes/eviction.py` proposes them."""
 
     def __init__(
         self,

@@ -45,7 +45,7 @@ from .._replicated.api.classes import (
     result_reader,
 )
 from .._replicated.api.nodes import Machine, answer_local_query
-from .query_batches import QueryBatches
+from .classes.query_batches import QueryBatches
 from .read import Read
 from .running import RunningNode
 from .stop_state import Phase

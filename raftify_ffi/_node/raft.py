@@ -46,10 +46,10 @@ from .._replicated.api.nodes import machine_of
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import despite_cancellation
+from .classes.maintenance import run_maintenance
 from .conditions import wait_for_conditions
 from .leadership import Leadership
 from .lifecycle import Lifecycle
-from .maintenance import run_maintenance
 from .node_caller import NodeCaller
 from .read import Read, run_reader
 from .requested_ids import completed_ticket, request_id, resolve_id, split_addresses

@@ -24,7 +24,7 @@ from .._model.status import Role
 from .._util.cancel_scope import cancel_all
 from .._util.latch import Latch
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
-from .final_snapshot import take_final_snapshot
+from .classes.final_snapshot import take_final_snapshot
 from .running import RunningNode
 from .stop_state import Phase, Reason
 from .store_host import StoreHost

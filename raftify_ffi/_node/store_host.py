@@ -40,17 +40,17 @@ from .._model.store_interface import Host, Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
-from .class_host import ClassHost
+from .classes.class_host import ClassHost
+from .classes.leader_contact import LeaderContact
+from .classes.release_checks import ReleaseChecks
+from .classes.unreported_time import UnreportedTime
 from .development_advice import add_development_advice
-from .leader_contact import LeaderContact
 from .read import store_damage
 from .readiness import watch_readiness
 from .rebuild import Rebuild
-from .release_checks import ReleaseChecks
 from .running import RunningNode
 from .store_reports import StoreReports
 from .switch_check import check_until_switch
-from .unreported_time import UnreportedTime
 
 #: The library format of a store that declares none.
 _FIRST_FORMAT: Final = 1

@@ -6,6 +6,6 @@ modules. Other packages import from `api/` and `formats.py`.
 Related code in higher packages:
 
 - `_calls/`: calls from members and clients, and the paths of parts.
-- `_node/alarm_clock.py`: how the leader advances the clock of alarms.
-- `_node/initial_state.py`: the initial state. `_node/maintenance.py`: the snapshots that a node triggers.
+- `_node/classes/alarm_clock.py`: how the leader advances the clock of alarms.
+- `_node/classes/initial_state.py`: the initial state. `_node/classes/maintenance.py`: the snapshots that a node triggers.
 """

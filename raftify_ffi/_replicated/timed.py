@@ -1,9 +1,9 @@
 """`Timed`: a class whose commands can set alarms, for example to expire a lease or a key.
 
 A command cannot read a clock, because each node would see a different time. Instead, the leader proposes a command
-that reports the elapsed time (`_node/alarm_clock.py`). It does so only while an alarm is set, and uses only its
+that reports the elapsed time (`_node/classes/alarm_clock.py`). It does so only while an alarm is set, and uses only its
 monotonic clock. So a clock that is set ahead never fires an alarm early, and time without a leader does not count.
-A leader's first report includes the time since its predecessor's last one (`_node/unreported_time.py`).
+A leader's first report includes the time since its predecessor's last one (`_node/classes/unreported_time.py`).
 """
 
 from __future__ import annotations

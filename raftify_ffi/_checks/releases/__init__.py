@@ -8,5 +8,5 @@
 - `record.py`: the file `code.json`.
 - `log_replay.py`: replaying a log without a node. `dry_run.py`: comparing that with recorded hashes.
 
-`_node/release_checks.py` connects these to a node.
+`_node/classes/release_checks.py` connects these to a node.
 """

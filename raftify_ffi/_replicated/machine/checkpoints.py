@@ -14,7 +14,7 @@ from ..._model.store_interface import Apply, Batch
 class ReplayChecks:
     """Records the hashes of the state, and compares a replay with those of earlier runs.
 
-    This base class does neither. `_node/replay_check.py` does both.
+    This base class does neither. `_node/classes/replay_check.py` does both.
     """
 
     #: Whether the replay has hashes left to compare.

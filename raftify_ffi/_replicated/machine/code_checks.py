@@ -15,7 +15,7 @@ def command_name(kind: str, name: str) -> str:
 class CodeChecks:
     """Compares the application's code with other code that has applied the log.
 
-    This base class accepts any code. In `_node/changed_code.py`, the methods that check raise `WrongDirectory` to stop
+    This base class accepts any code. In `_node/classes/changed_code.py`, the methods that check raise `WrongDirectory` to stop
     the node.
     """
 

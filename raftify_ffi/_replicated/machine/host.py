@@ -8,7 +8,7 @@ from .code_checks import CodeChecks
 
 
 class MachineHost:
-    """This base class is the host of a machine that has no node. `_node/class_host.py` has that of a node."""
+    """This base class is the host of a machine that has no node. `_node/classes/class_host.py` has that of a node."""
 
     code_checks = CodeChecks()
     replay_checks = ReplayChecks()

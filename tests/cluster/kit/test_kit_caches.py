@@ -9,7 +9,7 @@ import pytest
 
 from raftify_ffi import QuotaExceeded, Replicated, kit
 from raftify_ffi._apply.applier import Applier
-from raftify_ffi._node import eviction
+from raftify_ffi._node.classes import eviction
 from raftify_ffi.kit import Dicts, SharedState
 from raftify_ffi.testing import RaftClusters
 from support.compat import released

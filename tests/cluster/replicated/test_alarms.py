@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftify_ffi import MemberUnreachable, RaftServiceClient, kit
-from raftify_ffi._node.unreported_time import FILE_NAME
+from raftify_ffi._node.classes.unreported_time import FILE_NAME
 from raftify_ffi.testing import RaftClusters
 from support.harness import LoopCluster, free_addrs, nodes_at
 from support.polling import TIMEOUT, until

@@ -29,7 +29,7 @@ from raftify_ffi import (
 )
 from raftify_ffi._bridge.recording import recorded
 from raftify_ffi._model.call_format import split_expected
-from raftify_ffi._node.changed_code import CodeWatch
+from raftify_ffi._node.classes.changed_code import CodeWatch
 from raftify_ffi._node.shutdown import Shutdown
 from raftify_ffi._node.store_host import StoreHost
 from raftify_ffi._replicated.machine import next_state

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from raftify_ffi._node.alarm_clock import internal_call
+from raftify_ffi._node.classes.alarm_clock import internal_call
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi.kit import SharedState
 from support.kit.random_commands import OrdinaryUse

@@ -12,7 +12,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Timed
-from raftify_ffi._node.alarm_clock import _when
+from raftify_ffi._node.classes.alarm_clock import _when
 from raftify_ffi._replicated import timed
 from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.formats import prefix_for

@@ -13,7 +13,7 @@ import pytest
 from raftify_ffi import QuotaExceeded, Refused
 from raftify_ffi._capacity.plan import AMPLE_PLAN, MemoryPlan, NodePlan
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
-from raftify_ffi._node.alarm_clock import internal_call
+from raftify_ffi._node.classes.alarm_clock import internal_call
 from raftify_ffi._replicated.definition.methods import Command
 from raftify_ffi._replicated.definition.replicated import interface_of, signature_of
 from raftify_ffi._replicated.formats import NEWEST_FORMAT

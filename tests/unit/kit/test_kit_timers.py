@@ -5,7 +5,7 @@ from datetime import datetime, timezone
 import pytest
 
 from raftify_ffi import InvalidArgument, Refused, Timed
-from raftify_ffi._node.alarm_clock import internal_call
+from raftify_ffi._node.classes.alarm_clock import internal_call
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.schedule import Times, next_time

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftify_ffi import InvalidConfig, Replicated
-from raftify_ffi._node.alarm_clock import _when
+from raftify_ffi._node.classes.alarm_clock import _when
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._alone import Alone

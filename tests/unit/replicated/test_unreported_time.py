@@ -15,8 +15,8 @@ import pytest
 from raftify_ffi import LeadershipLost, RaftTimeout
 from raftify_ffi._model.store import Applied, placed
 from raftify_ffi._model.task_reports import TaskReports
-from raftify_ffi._node.alarm_clock import AlarmClock
-from raftify_ffi._node.unreported_time import UnreportedTime, load_measurements, save_measurements
+from raftify_ffi._node.classes.alarm_clock import AlarmClock
+from raftify_ffi._node.classes.unreported_time import UnreportedTime, load_measurements, save_measurements
 from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._util.cancel_scope import CancelScope, cancel_all

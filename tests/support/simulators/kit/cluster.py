@@ -21,9 +21,9 @@ from raftify_ffi._model.call_format import split_headroom
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.task_reports import TaskReports
-from raftify_ffi._node.alarm_clock import AlarmClock
-from raftify_ffi._node.eviction import evict
-from raftify_ffi._node.unreported_time import UnreportedTime
+from raftify_ffi._node.classes.alarm_clock import AlarmClock
+from raftify_ffi._node.classes.eviction import evict
+from raftify_ffi._node.classes.unreported_time import UnreportedTime
 from raftify_ffi._replicated.definition.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.machine.host import MachineHost

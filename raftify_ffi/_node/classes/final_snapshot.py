@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import time
 
-from .._errors import Closed, FormatTooNew, RaftError
-from .._ffi.logs import NodeLog
-from .._ffi.node import NativeNode, NodeRequest
-from .._model.status import Role
-from .._replicated.api.nodes import Machine
+from ..._errors import Closed, FormatTooNew, RaftError
+from ..._ffi.logs import NodeLog
+from ..._ffi.node import NativeNode, NodeRequest
+from ..._model.status import Role
+from ..._replicated.api.nodes import Machine
+from ..running import RunningNode
+from ..stop_state import Phase
 from .release_checks import ReleaseChecks
-from .running import RunningNode
-from .stop_state import Phase
 
 
 async def take_final_snapshot(node: RunningNode, machine: Machine, checks: ReleaseChecks | None, limit: float) -> bool:

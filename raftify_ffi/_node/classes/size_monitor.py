@@ -6,10 +6,10 @@ import asyncio
 import time
 from typing import Final
 
-from .._ffi.logs import NodeLog
-from .._model.quota import WARNING_FRACTION, quota_warning
-from .._replicated.api.nodes import TIME_SHARE, Machine
-from .running import RunningNode
+from ..._ffi.logs import NodeLog
+from ..._model.quota import WARNING_FRACTION, quota_warning
+from ..._replicated.api.nodes import TIME_SHARE, Machine
+from ..running import RunningNode
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.
 _SLICE_S: Final = 0.004

@@ -17,8 +17,8 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from .._replicated.api.nodes import Machine
-from .._replicated.api.parts import Timed, timed_at
+from ..._replicated.api.nodes import Machine
+from ..._replicated.api.parts import Timed, timed_at
 
 FILE_NAME: Final = "alarms.json"
 

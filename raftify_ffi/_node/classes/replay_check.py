@@ -15,15 +15,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from .._apply.decimal_context import DecimalContext
-from .._apply.global_settings import SettingsTracker
-from .._apply.replies import text_of
-from .._bridge.recording import Recording, recorded
-from .._errors import RaftError, StorageError, WrongDirectory
-from .._ffi.offline import inspect
-from .._model.digests import StateDigest
-from .._model.reentrancy import enter_store
-from .._replicated.api.nodes import (
+from ..._apply.decimal_context import DecimalContext
+from ..._apply.global_settings import SettingsTracker
+from ..._apply.replies import text_of
+from ..._bridge.recording import Recording, recorded
+from ..._errors import RaftError, StorageError, WrongDirectory
+from ..._ffi.offline import inspect
+from ..._model.digests import StateDigest
+from ..._model.reentrancy import enter_store
+from ..._replicated.api.nodes import (
     STATE_HASHES_FILE,
     Action,
     CannotCheck,
@@ -41,13 +41,13 @@ from .._replicated.api.nodes import (
     first_difference,
     unchecked_text,
 )
-from .._util.allocator import release_free_memory
-from .._util.cancel_scope import cancel_all
-from .._util.threads import in_thread
+from ..._util.allocator import release_free_memory
+from ..._util.cancel_scope import cancel_all
+from ..._util.threads import in_thread
+from ..running import RunningNode
 from .changed_code import CodeWatch
 from .hash_writer import HashWriter
 from .own_replay import OwnReplayCheck
-from .running import RunningNode
 
 _CLOSE_POLL_INTERVAL_S: Final = 0.05
 _DIFFERENCE_REPORT: Final = "differing replay"

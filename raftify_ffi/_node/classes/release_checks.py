@@ -7,13 +7,13 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from .._errors import WrongDirectory
-from .._model.config import Config
-from .._replicated.api.nodes import Machine
-from .._util.threads import in_thread
+from ..._errors import WrongDirectory
+from ..._model.config import Config
+from ..._replicated.api.nodes import Machine
+from ..._util.threads import in_thread
+from ..running import RunningNode
 from .changed_code import POLL_INTERVAL_S, CodeWatch, open_code_watch
 from .replay_check import ReplayCheck
-from .running import RunningNode
 
 
 class ReleaseChecks:

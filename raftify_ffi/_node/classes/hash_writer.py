@@ -6,9 +6,9 @@ import asyncio
 from functools import partial
 from pathlib import Path
 
-from .._replicated.api.nodes import StateHashes
-from .._util.threads import in_thread
-from .running import RunningNode
+from ..._replicated.api.nodes import StateHashes
+from ..._util.threads import in_thread
+from ..running import RunningNode
 
 
 class HashWriter:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from .._calls.caller import Caller
-from .._errors import LeadershipLost, RaftError
-from .._ffi.logs import NodeLog
-from .._ffi.timeouts import DEFAULT
-from .._model.task_reports import TaskReports
-from .._replicated.api.nodes import Machine
+from ..._calls.caller import Caller
+from ..._errors import LeadershipLost, RaftError
+from ..._ffi.logs import NodeLog
+from ..._ffi.timeouts import DEFAULT
+from ..._model.task_reports import TaskReports
+from ..._replicated.api.nodes import Machine
+from ..leadership import CANNOT_LEAD, Member
 from .alarm_clock import internal_call
-from .leadership import CANNOT_LEAD, Member
 
 _RETRY_DELAY_S: Final = 0.1
 

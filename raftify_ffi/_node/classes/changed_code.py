@@ -9,14 +9,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from .._apply.faults import LocalFault
-from .._bridge.stored_version import stored_version
-from .._errors import RaftError
-from .._ffi.logs import NodeLog
-from .._ffi.node_status import NativeStatus
-from .._model.config import Config
-from .._replicated.api.classes import Interface
-from .._replicated.api.nodes import (
+from ..._apply.faults import LocalFault
+from ..._bridge.stored_version import stored_version
+from ..._errors import RaftError
+from ..._ffi.logs import NodeLog
+from ..._ffi.node_status import NativeStatus
+from ..._model.config import Config
+from ..._replicated.api.classes import Interface
+from ..._replicated.api.nodes import (
     Action,
     Announcement,
     ClusterView,
@@ -42,10 +42,10 @@ from .._replicated.api.nodes import (
     unused_upgrade,
     waiting_text,
 )
-from .._replicated.formats import CARRY_OVER_FORMAT
-from .._util.threads import in_thread
-from .development_advice import with_development_advice
-from .running import RunningNode
+from ..._replicated.formats import CARRY_OVER_FORMAT
+from ..._util.threads import in_thread
+from ..development_advice import with_development_advice
+from ..running import RunningNode
 
 POLL_INTERVAL_S: Final = 0.25
 _LEADER_POLL_INTERVAL_S: Final = 0.01

@@ -15,14 +15,14 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 
-from .._apply.query import Query, Work
-from .._apply.query_threads import SLOW_QUERY_ADVICE
-from .._apply.query_ticket import Ticket, wait_before_deadline
-from .._bridge.reads import Barrier
-from .._errors import OverloadTimeout, RaftError, RaftTimeout, plain_copy
-from .._ffi.timeouts import span
-from .read import busy_store_error
-from .running import RunningNode
+from ..._apply.query import Query, Work
+from ..._apply.query_threads import SLOW_QUERY_ADVICE
+from ..._apply.query_ticket import Ticket, wait_before_deadline
+from ..._bridge.reads import Barrier
+from ..._errors import OverloadTimeout, RaftError, RaftTimeout, plain_copy
+from ..._ffi.timeouts import span
+from ..read import busy_store_error
+from ..running import RunningNode
 
 
 class QueryBatches:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
-from .._replicated.api.nodes import HashComparison, HashedSlice, Machine, differing_replay
+from ..._replicated.api.nodes import HashComparison, HashedSlice, Machine, differing_replay
 
 #: Hashing may take this share of the time since the start, or the minimum. The rest of a large state is not compared.
 _TIME_SHARE: Final = 0.1

@@ -6,12 +6,12 @@ import asyncio
 from functools import partial
 from pathlib import Path
 
-from .._model.events import Event, EventStream, LeaderChanged, MemberReachable, MembersChanged
-from .._model.status import Status
-from .._replicated.api.nodes import Machine
-from .._util.cancel_scope import within_seconds
-from .._util.threads import in_thread
-from .running import RunningNode
+from ..._model.events import Event, EventStream, LeaderChanged, MemberReachable, MembersChanged
+from ..._model.status import Status
+from ..._replicated.api.nodes import Machine
+from ..._util.cancel_scope import within_seconds
+from ..._util.threads import in_thread
+from ..running import RunningNode
 from .unreported_time import FILE_NAME, UnreportedTime, load_measurements, save_measurements
 
 

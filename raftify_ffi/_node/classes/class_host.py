@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from .._apply.faults import LocalFault
-from .._errors import RaftError
-from .._ffi.logs import NodeLog
-from .._ffi.node import NativeNode
-from .._replicated.api.nodes import Finding, Machine, MachineHost
+from ..._apply.faults import LocalFault
+from ..._errors import RaftError
+from ..._ffi.logs import NodeLog
+from ..._ffi.node import NativeNode
+from ..._replicated.api.nodes import Finding, Machine, MachineHost
+from ..running import RunningNode
+from ..store_reports import StoreReports
 from .release_checks import ReleaseChecks
-from .running import RunningNode
-from .store_reports import StoreReports
 
 _STATUS_POLL_INTERVAL_S: Final = 0.01
 

@@ -8,18 +8,18 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from .._calls.caller import Caller
-from .._calls.calls import Path, beginning_of
-from .._errors import ApplyError, LeadershipLost, RaftError
-from .._ffi.logs import NodeLog
-from .._ffi.timeouts import DEFAULT
-from .._model.task_reports import TaskReports
-from .._replicated.api.classes import Command, signature_of
-from .._replicated.api.nodes import Machine
-from .._replicated.api.parts import MAX_ALARMS_PER_COMMAND, Timed, timed_at
-from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
-from .._util.cancel_scope import within_seconds
-from .leadership import CANNOT_LEAD, Member
+from ..._calls.caller import Caller
+from ..._calls.calls import Path, beginning_of
+from ..._errors import ApplyError, LeadershipLost, RaftError
+from ..._ffi.logs import NodeLog
+from ..._ffi.timeouts import DEFAULT
+from ..._model.task_reports import TaskReports
+from ..._replicated.api.classes import Command, signature_of
+from ..._replicated.api.nodes import Machine
+from ..._replicated.api.parts import MAX_ALARMS_PER_COMMAND, Timed, timed_at
+from ..._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
+from ..._util.cancel_scope import within_seconds
+from ..leadership import CANNOT_LEAD, Member
 from .unreported_time import PartPath, Report, UnreportedTime, has_fresh_alarms, time_left
 
 #: The minimum interval between two checks of the alarms, in seconds.

@@ -5,19 +5,19 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from .._errors import (
+from ..._errors import (
     InvalidConfig,
     LeadershipLost,
     ProposalTooLarge,
     RaftError,
 )
-from .._ffi.logs import NodeLog
-from .._ffi.timeouts import DEFAULT
-from .._model.task_reports import TaskReports
-from .._replicated.api.nodes import Machine
-from .._util.cancel_scope import cancel_all
-from .leadership import CANNOT_LEAD, Member
-from .node_caller import NodeCaller
+from ..._ffi.logs import NodeLog
+from ..._ffi.timeouts import DEFAULT
+from ..._model.task_reports import TaskReports
+from ..._replicated.api.nodes import Machine
+from ..._util.cancel_scope import cancel_all
+from ..leadership import CANNOT_LEAD, Member
+from ..node_caller import NodeCaller
 
 #: The delay before the initial state is proposed again, in seconds.
 _RETRY_DELAY_S: Final = 0.1

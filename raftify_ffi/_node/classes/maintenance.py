@@ -8,19 +8,19 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from .._errors import RaftError
-from .._ffi.logs import NodeLog
-from .._ffi.timeouts import DEFAULT
-from .._replicated.api.nodes import Machine
-from .._replicated.formats import NEWEST_FORMAT
-from .._util.cancel_scope import cancel_all
+from ..._errors import RaftError
+from ..._ffi.logs import NodeLog
+from ..._ffi.timeouts import DEFAULT
+from ..._replicated.api.nodes import Machine
+from ..._replicated.formats import NEWEST_FORMAT
+from ..._util.cancel_scope import cancel_all
+from ..leadership import LibraryMember, Member
+from ..node_caller import NodeCaller
+from ..running import RunningNode
 from .alarm_clock import AlarmClock
 from .eviction import evict
 from .initial_state import propose_initial_state
-from .leadership import LibraryMember, Member
-from .node_caller import NodeCaller
 from .release_checks import ReleaseChecks
-from .running import RunningNode
 from .size_monitor import monitor_size
 from .unreported_time import UnreportedTime
 
