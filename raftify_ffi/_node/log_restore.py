@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from .._checks.releases.record import record_archived_code
 from .._ffi.offline import CancelFlag, rebuild_with_log
-from .._replicated.api.nodes import record_archived_code
 
 
 def restore_log(

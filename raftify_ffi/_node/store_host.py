@@ -148,12 +148,13 @@ class StoreHost:
         node = self._node
         self._reports.node_opened()
         status = native.status()
-        if self.checks is not None:
-            self.checks.begin(status.held_index, status.snapshot_index)
         if self.machine is not None:
             last_index = max(status.held_index, status.snapshot_index)
-            self.machine.attach(ClassHost(node, native, self.machine, self.checks, self._reports, last_index))
-            self.machine.check_calls()
+            host = ClassHost(node, native, self.machine, self.checks, self._reports, last_index)
+            if self.checks is not None:
+                self.checks.begin(status.held_index, status.snapshot_index, host.finder.findings)
+            self.machine.attach(host)
+            host.finder.check_source(self.machine.declared)
 
         if self.machine is not None and any(self.machine.facts.timed.values()) and node.directory is not None:
             self.contact = LeaderContact(node, self.machine, Path(node.directory))

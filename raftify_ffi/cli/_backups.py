@@ -311,7 +311,7 @@ def _recover(
     Use --skip if every node stops at the same command, even after a restart. In that case, pass the directories of
     all nodes, so that nothing else is lost.
     """
-    from .._replicated.api.nodes import record_recovered_code
+    from .._checks.releases.record import record_recovered_code
 
     members = parse_peers(peers)
     found = {directory: _recoverable_part(look(directory)) for directory in directories}

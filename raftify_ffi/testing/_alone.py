@@ -12,6 +12,7 @@ from msgspec import msgpack
 from .._apply.byte_store import inspect_store
 from .._apply.offline import apply_command, restore_snapshot
 from .._apply.replies import text_of
+from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
 from .._model.store import Applied, placed
 from .._replicated.api.classes import ResolvedPath, signature_of
@@ -26,6 +27,8 @@ class Alone:
         self._class_name = type(store).__name__
         self.machine = machine_of(store)
         self.store = self.machine or inspect_store(store)
+        #: It finds nothing in a byte-level store.
+        self.finder = MistakeFinder() if self.machine is None else MistakeFinder.without_node(self.machine)
         self._requested_format = self.store.facts.requested_format or self.store.format
         #: The active library format. It starts as that of a new cluster.
         self.format = self._requested_format
@@ -41,7 +44,7 @@ class Alone:
 
     def warnings(self) -> list[str]:
         """Returns what a node would have logged about mistakes in the class."""
-        return [] if self.machine is None else self.machine.findings.texts()
+        return self.finder.findings.texts()
 
     def ask(self, query: str, arguments: bytes, path: bytes = b"") -> None:
         """Runs a query on a `Replicated` object, or on its part at `path`."""

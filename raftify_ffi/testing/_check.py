@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from .. import Replicated
 from .._apply.byte_store import inspect_store
+from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
 from .._replicated.api.nodes import Machine
 from ._process import ENVIRONMENTS, Process
@@ -72,8 +73,9 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
         if machine.bootstrap.problems:
             raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.bootstrap.problems), [])
         first = machine.bootstrap.entry
-        machine.check_calls()
-        mistakes += machine.findings.texts()
+        finder = MistakeFinder()
+        finder.check_source(machine.declared)
+        mistakes += finder.findings.texts()
     else:
         inspect_store(one)
     with ExitStack() as stack:

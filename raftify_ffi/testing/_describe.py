@@ -9,7 +9,9 @@ from typing import Any
 
 import msgspec
 
-from .._replicated.api.nodes import Release, fingerprint_of, release_of, source_digests_of
+from .._checks.releases.hashing.fingerprint import fingerprint_of
+from .._checks.releases.release import Release, release_of
+from .._checks.releases.source_reader import source_digests_of
 from .._util.imported_files import globals_of
 from .._util.module_origins import is_application
 from ._alone import Alone
@@ -50,7 +52,7 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     source = source_digests_of(machine.declared, reached_files=reached_files)
     release = release_of(machine.declared, code, source)
     os.environ["PYTHONHASHSEED"] = request.hash_seed
-    machine.check_calls()
+    alone.finder.check_source(machine.declared)
     return Described(versions, file, files, release, dict(machine.facts.obstacles), alone.warnings())
 
 

@@ -7,8 +7,8 @@ import os
 import sys
 from pathlib import Path
 
+from .._checks.releases.source_syntax import digest_module
 from .._errors import InvalidArgument
-from .._replicated.api.nodes import digest_module
 from ._describe import Described
 from ._worker import Setup
 

@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from .._bridge.recording import Recording, recorded
-from .._replicated.api.nodes import Change, Comparison, Policy, Verdict
+from .._checks.releases.comparison import Comparison
+from .._checks.releases.policy import Policy, Verdict
+from .._replicated.api.nodes import Change
 from .._replicated.api.stored import shown
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process

@@ -76,7 +76,7 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault], cras
         outcome, error, trace = await _step(alone, request, number)
         after = await alone.state()
         if alone.machine is not None:
-            await alone.machine.check_shared_objects()
+            await alone.finder.check_shared_objects(alone.machine.state)
         if error is not None and not step.query and is_node_fault(error):
             faults.append(Fault("stops", number, text_of(error)))
         if before != after:

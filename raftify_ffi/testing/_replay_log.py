@@ -14,8 +14,8 @@ import msgspec
 from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
 from .._bridge.recording import Recording
+from .._checks.releases.log_replay import LogReplay, ReplayedEntry, UnsupportedEntry
 from .._errors import Refused
-from .._replicated.api.nodes import LogReplay, ReplayedEntry, UnsupportedEntry
 from ._alone import Alone
 from ._crashes import Crashes
 from ._peak_memory import peak_memory, reset_peak_memory
@@ -82,7 +82,7 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
     observer = _Observer(alone, request, done)
     await observer.follow(replay)
     if alone.machine is not None and alone.machine.has_begun:
-        await alone.machine.check_shared_objects()
+        await alone.finder.check_shared_objects(alone.machine.state)
     done.warnings = alone.warnings() + observer.crashes.warnings()
 
     if alone.machine is not None and not done.stopped:

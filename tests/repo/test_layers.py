@@ -26,6 +26,7 @@ LAYERS = [
     ["_bridge"],
     ["_apply"],
     ["_replicated"],
+    ["_checks"],
     ["_calls"],
     ["_client"],
     ["_node"],
@@ -70,9 +71,8 @@ REPLICATED_LAYERS = [
     ["table"],
     ["definition"],
     ["timed", "versions"],
-    ["digest", "mistakes", "size", "snapshot"],
+    ["digest", "size", "snapshot"],
     ["machine"],
-    ["releases"],
     ["api"],
 ]
 INNER_HEIGHTS = {
@@ -140,8 +140,9 @@ def test_a_layer_of_a_package_imports_only_from_below(package):
     assert not_below == []
 
 
-def test_replicated_has_no_import_circles():
-    files = {file.relative_to(PACKAGE).with_suffix("").parts: file for file in files_of("_replicated")}
+def test_replicated_and_its_checks_have_no_import_circles():
+    paths = [*files_of("_replicated"), *files_of("_checks")]
+    files = {file.relative_to(PACKAGE).with_suffix("").parts: file for file in paths}
     graph = {module: set() for module in files}
     for module, file in files.items():
         for target in imports_of(file):
@@ -153,8 +154,11 @@ def test_replicated_has_no_import_circles():
 
 
 def imports_from_replicated():
-    """Yields what other packages import. The public names are exempt, so that each loads only its own module."""
-    for layer in sorted(HEIGHT.keys() - {"__init__", "_replicated"}):
+    """Yields what other packages import.
+
+    The public names are exempt, so that each loads only its own module. So are the checks, which inspect a class.
+    """
+    for layer in sorted(HEIGHT.keys() - {"__init__", "_replicated", "_checks"}):
         for file in files_of(layer):
             yield from ((file, target[1:]) for target in imports_of(file) if target[0] == "_replicated")
 

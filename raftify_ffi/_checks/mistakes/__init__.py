@@ -1,5 +1,6 @@
 """Warnings about mistakes in an application's class. These checks only report, and swallow their own errors.
 
+- `finder.py`: runs the checks on a machine.
 - `findings.py`: what was found, and its text. `silencing.py`: the comment that turns a warning off.
 - `calls.py`: the calls of the clock and of random generators that a command can reach. `sources.py`: which functions
   those are. `names.py`: what the names in a function refer to. `logged_values.py`: the values that are only logged.

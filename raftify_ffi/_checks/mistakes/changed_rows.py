@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from ..._replicated.definition.atomic_classes import derives_from_kit, has_parts
 from ..._replicated.definition.interface import Interface
+from ..._replicated.machine.mistake_checks import RowChecks
 from ..._replicated.table.field import TableType
-from ..._replicated.table.row_log import RowLog, RowUse
+from ..._replicated.table.row_log import RowUse
 from ..._replicated.table.typed import Table
-from .findings import Check, Finding
+from .findings import Check, Finding, Findings
 from .object_walk import objects_in_state, objects_within
 from .silencing import is_field_silenced
 
@@ -20,10 +21,11 @@ from .silencing import is_field_silenced
 _MAX_WATCHED_RUNS: Final = 100
 
 
-class RowCheck:
+class RowCheck(RowChecks):
     """Watches the commands of one class version."""
 
-    def __init__(self, interface: Interface) -> None:
+    def __init__(self, interface: Interface, findings: Findings) -> None:
+        super().__init__()
         #: The class and the name of each table with mutable rows that has no warning yet, by its name in messages.
         self._fields = {
             table.where: (cls, name)
@@ -33,13 +35,10 @@ class RowCheck:
         }
         self.has_tables = bool(self._fields)
         self._interface = interface
-        self.log = RowLog()
+        self._findings = findings
         self._runs: Counter[str] = Counter()
-        #: The commands that are no longer watched.
-        self.finished: set[str] = set()
 
-    def after_command(self, command: str, state: Any) -> list[Finding]:
-        """Called when a command that has used rows has returned."""
+    def after_command(self, command: str, state: Any) -> None:
         findings = []
         with suppress(Exception):  # it runs the application's code, such as `__post_init__`
             for where in self._tables_with_lost_changes(state):
@@ -47,7 +46,7 @@ class RowCheck:
                 if not is_field_silenced(Check.ROW, cls, name):
                     findings.append(_finding(command, where, name, self._interface))
         self.count_run(command)
-        return findings
+        self._findings.add(findings)
 
     def count_run(self, command: str) -> None:
         """Ends a run that has used rows, whether it has returned or raised."""

@@ -12,6 +12,7 @@ from ..._model.store import Applied, placed
 from ..._model.store_interface import Store
 from ..._replicated.machine.host import MachineHost
 from ..._replicated.machine.machine import Machine
+from ..._replicated.machine.mistake_checks import MistakeChecks
 
 _Entry = Activation | tuple[bytes, Applied]
 
@@ -35,8 +36,9 @@ class ReplayedEntry:
 
 
 class _RecordedHost(MachineHost):
-    def __init__(self, recording: Recording) -> None:
+    def __init__(self, recording: Recording, mistake_checks: MistakeChecks) -> None:
         self._recording = recording
+        self.mistake_checks = mistake_checks
 
     async def activated_hash(self, index: int) -> str:
         return next((change.hash for change in self._recording.changes if change.index == index), "")
@@ -51,7 +53,7 @@ class LogReplay:
         self._version = recording.version
         self._known_versions = [number for number, _ in store.facts.supported_versions] or [1]
         if isinstance(store, Machine):
-            store.attach(_RecordedHost(recording))
+            store.attach(_RecordedHost(recording, store.node_host.mistake_checks))
 
     def obstacle_at(self, index: int) -> str:
         """Returns why the store cannot apply the active version in the library format at this index, or `""`."""

@@ -11,37 +11,27 @@ from typing import Any, Final
 
 from ..._apply.faults import LocalFault
 from ..._bridge.stored_version import stored_version
+from ..._checks.releases.cluster_check import ClusterView, Outcome
+from ..._checks.releases.comparison import unused_upgrade
+from ..._checks.releases.hashing.fingerprint import fingerprint_of
+from ..._checks.releases.policy import Action, listed_commands
+from ..._checks.releases.record import Record, read_record
+from ..._checks.releases.refusals import check_directory, check_row_defaults, conflict_with_member
+from ..._checks.releases.release import Announcement, Release, Start, release_of
+from ..._checks.releases.reports import (
+    MemberDifferences,
+    ReplayedChanges,
+    members_text,
+    uninspectable_text,
+    waiting_text,
+)
+from ..._checks.releases.source_reader import source_digests_of
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node_status import NativeStatus
 from ..._model.config import Config
 from ..._replicated.api.classes import Interface
-from ..._replicated.api.nodes import (
-    Action,
-    Announcement,
-    ClusterView,
-    CodeChecks,
-    Machine,
-    MemberDifferences,
-    Outcome,
-    Record,
-    Release,
-    ReplayedChanges,
-    Start,
-    check_directory,
-    check_row_defaults,
-    conflict_with_member,
-    fingerprint_of,
-    listed_commands,
-    members_text,
-    needs_carry_over,
-    read_record,
-    release_of,
-    source_digests_of,
-    uninspectable_text,
-    unused_upgrade,
-    waiting_text,
-)
+from ..._replicated.api.nodes import CodeChecks, Machine, needs_carry_over
 from ..._replicated.formats import CARRY_OVER_FORMAT
 from ..._util.threads import in_thread
 from ..development_advice import with_development_advice

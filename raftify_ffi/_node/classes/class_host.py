@@ -6,10 +6,12 @@ import asyncio
 from typing import Final
 
 from ..._apply.faults import LocalFault
+from ..._checks.mistakes.finder import MistakeFinder
+from ..._checks.mistakes.findings import Finding
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node import NativeNode
-from ..._replicated.api.nodes import Finding, Machine, MachineHost
+from ..._replicated.api.nodes import Machine, MachineHost
 from ..running import RunningNode
 from ..store_reports import StoreReports
 from .release_checks import ReleaseChecks
@@ -33,9 +35,9 @@ class ClassHost(MachineHost):
         self._node = node
         self._native = native
         self._size = machine.size
-        self._findings = machine.findings
         self._reports = reports
         self._last_index = last_index
+        self.finder = self.mistake_checks = MistakeFinder(self._report_finding)
         if checks is not None:
             self.code_checks = checks.code
             self.replay_checks = checks.replay
@@ -52,9 +54,9 @@ class ClassHost(MachineHost):
             raise LocalFault(f"cannot read the activation at index {index}: {error}") from error
         return versions.hashes.get(index, "")
 
-    def report_finding(self, finding: Finding) -> None:
+    def _report_finding(self, finding: Finding) -> None:
         self._node.log.warning("%s", finding.text)
-        self._reports.set_notice("mistakes", self._findings.notice(), is_alarm=False)
+        self._reports.set_notice("mistakes", self.finder.findings.notice(), is_alarm=False)
 
     def report_query_error(self, error: Exception) -> None:
         if self._node.applier is not None:

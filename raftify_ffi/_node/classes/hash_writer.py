@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 from pathlib import Path
 
-from ..._replicated.api.nodes import StateHashes
+from ..._checks.releases.state_hashes import StateHashes
 from ..._util.threads import in_thread
 from ..running import RunningNode
 

@@ -6,7 +6,11 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
-from ..._replicated.api.nodes import HashComparison, HashedSlice, Machine, differing_replay
+from ..._checks.mistakes.findings import Findings
+from ..._checks.mistakes.replay import differing_replay
+from ..._checks.releases.hash_comparison import HashComparison
+from ..._checks.releases.state_hashes import HashedSlice
+from ..._replicated.api.nodes import Machine
 
 #: Hashing may take this share of the time since the start, or the minimum. The rest of a large state is not compared.
 _TIME_SHARE: Final = 0.1
@@ -14,7 +18,8 @@ _MIN_BUDGET_S: Final = 0.1
 
 
 class OwnReplayCheck:
-    def __init__(self, machine: Machine, slices: Iterable[HashedSlice]) -> None:
+    def __init__(self, machine: Machine, slices: Iterable[HashedSlice], findings: Findings) -> None:
+        self._findings = findings
         self._machine = machine
         self.comparison = HashComparison(machine, slices)
         self._started_at = time.monotonic()
@@ -32,5 +37,5 @@ class OwnReplayCheck:
 
         if difference is not None:
             self.comparison.cancel()
-            machine = self._machine
-            machine.findings.add(differing_replay(machine.interface, difference.label, difference.recorded.index))
+            interface = self._machine.interface
+            self._findings.add(differing_replay(interface, difference.label, difference.recorded.index))

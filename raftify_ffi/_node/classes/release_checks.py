@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from ..._checks.mistakes.findings import Findings
 from ..._errors import WrongDirectory
 from ..._model.config import Config
 from ..._replicated.api.nodes import Machine
@@ -45,10 +46,10 @@ class ReleaseChecks:
         """Returns the engine's settings."""
         return self.code.settings() | self.replay.settings()
 
-    def begin(self, held_index: int, snapshot_index: int) -> None:
+    def begin(self, held_index: int, snapshot_index: int, findings: Findings) -> None:
         """Called when the engine has opened the directory, before anything is applied."""
         self.code.begin(self._node, held_index, snapshot_index)
-        self.replay.begin(snapshot_index)
+        self.replay.begin(snapshot_index, findings)
 
     async def watch(self) -> None:
         """Keeps the reports and the recorded hashes up to date until it is cancelled."""

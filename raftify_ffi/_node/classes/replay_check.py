@@ -19,28 +19,17 @@ from ..._apply.decimal_context import DecimalContext
 from ..._apply.global_settings import SettingsTracker
 from ..._apply.replies import text_of
 from ..._bridge.recording import Recording, recorded
+from ..._checks.mistakes.findings import Findings
+from ..._checks.releases.dry_run import first_difference
+from ..._checks.releases.hash_comparison import CannotCheck, HashComparison, ReplayDifference
+from ..._checks.releases.policy import Action, Likeness, Occasion, Pair
+from ..._checks.releases.replay_reports import difference_text, unchecked_text
+from ..._checks.releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
 from ..._errors import RaftError, StorageError, WrongDirectory
 from ..._ffi.offline import inspect
 from ..._model.digests import StateDigest
 from ..._model.reentrancy import enter_store
-from ..._replicated.api.nodes import (
-    STATE_HASHES_FILE,
-    Action,
-    CannotCheck,
-    HashComparison,
-    HashedSlice,
-    Likeness,
-    Machine,
-    Occasion,
-    Pair,
-    ReleaseIds,
-    ReplayChecks,
-    ReplayDifference,
-    StateHashes,
-    difference_text,
-    first_difference,
-    unchecked_text,
-)
+from ..._replicated.api.nodes import Machine, ReplayChecks
 from ..._util.allocator import release_free_memory
 from ..._util.cancel_scope import cancel_all
 from ..._util.threads import in_thread
@@ -190,13 +179,13 @@ class ReplayCheck(ReplayChecks):
 
     # ---- while the node runs -----------------------------------------------------------------------------------------
 
-    def begin(self, snapshot_index: int) -> None:
+    def begin(self, snapshot_index: int, findings: Findings) -> None:
         """Called when the engine has opened the directory, before anything is applied."""
         self._restored_index = snapshot_index
         if not self._slices:
             passes = self._hashes.passes()
             own = [one for one in passes if self._pair(one[0].release).likeness is not Likeness.DIFFERENT]
-            self._own_replay = OwnReplayCheck(self._machine, self._slices_after_snapshot(own))
+            self._own_replay = OwnReplayCheck(self._machine, self._slices_after_snapshot(own), findings)
             self._comparison = self._own_replay.comparison
         self.is_comparing = self._comparison.next_index is not None
 

@@ -8,5 +8,6 @@
 - `slices.py` and `assigned_tables.py`: sharing the event loop meanwhile.
 - `inactive_fields.py`: added fields before their version is active.
 - `row_defaults.py`: the defaults of a table's older rows.
-- `host.py`: what the machine uses of its node, including the checks in `code_checks.py` and `checkpoints.py`.
+- `host.py`: what the machine uses of its node, including the hooks for the checks in `_checks/`: `code_checks.py`,
+  `checkpoints.py` and `mistake_checks.py`.
 """

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ..._checks.mistakes.findings import Finding
 from .checkpoints import ReplayChecks
 from .code_checks import CodeChecks
+from .mistake_checks import MistakeChecks
 
 
 class MachineHost:
@@ -12,6 +12,7 @@ class MachineHost:
 
     code_checks = CodeChecks()
     replay_checks = ReplayChecks()
+    mistake_checks = MistakeChecks()
 
     def repair_index(self) -> int:
         """Returns the `repair_index` of the state's id (`state_id.py`). Any thread may call it."""
@@ -23,9 +24,6 @@ class MachineHost:
         It is empty if the entry has none, and None if the host has no log.
         """
         return None
-
-    def report_finding(self, finding: Finding) -> None:
-        """Called once with each mistake that was found in the class."""
 
     def report_query_error(self, error: Exception) -> None:
         """Called with the exception from a query of the node's own application. Any thread may call it."""

@@ -17,12 +17,6 @@ from ..._apply.faults import has_memory
 from ..._capacity.admission import WorkShare
 from ..._capacity.limits import Limits
 from ..._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
-from ..._checks.mistakes.calls import find_calls
-from ..._checks.mistakes.changed_rows import RowCheck
-from ..._checks.mistakes.findings import Findings
-from ..._checks.mistakes.query_writes import find_query_writes
-from ..._checks.mistakes.shared_objects import find_shared_objects
-from ..._checks.mistakes.suspended_handlers import find_suspended_handlers
 from ..._errors import InvalidConfig, Refused, WrongDirectory
 from ..._ffi.logs import raft_log
 from ..._model.call_format import is_call
@@ -47,11 +41,10 @@ from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
 from ..index_gaps import MIN_GAP, IndexGap, merged
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
-from ..snapshot.rows import Pacer, Reading, head_of, snapshot_of
+from ..snapshot.rows import Reading, head_of, snapshot_of
 from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
-from ..versions.sources import release_sources
 from .activation import Activation
 from .bootstrap import Bootstrap
 from .checkpoints import checked_afterwards, with_checkpoints
@@ -59,6 +52,7 @@ from .class_facts import ClassFacts, facts_of
 from .dispatch import Dispatcher
 from .host import MachineHost
 from .inactive_fields import Drafts, guard_fields
+from .mistake_checks import RowChecks
 from .queries import answer_query
 from .row_defaults import row_defaults, use_row_defaults
 from .verdicts import frees_space, judge
@@ -82,7 +76,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     watched: Watched
     #: Exists once there is a state.
     _dispatcher: Dispatcher
-    _row_check: RowCheck
+    _row_check: RowChecks
 
     def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
         """A blank object has not run `__init__`, so it cannot be the initial state of a cluster."""
@@ -104,7 +98,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.node_host = MachineHost()
         #: The warnings that have already been logged.
         self._warned: set[str] = set()
-        self.findings = Findings(lambda finding: self.node_host.report_finding(finding))
 
         #: The object passed to the node. It holds the state of the newest version.
         self._own = state
@@ -163,21 +156,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def detach(self) -> None:
         """Called when the node has stopped. The state stays readable."""
         self.node_host = MachineHost()
-
-    def check_calls(self) -> None:
-        """Adds to `findings` what the source shows: nondeterministic calls, queries that write, and handlers that never run."""
-        newest = self.declared[max(self.declared)]
-        self.findings.add(find_calls(newest))
-        self.findings.add(find_query_writes(newest))
-        self.findings.add(find_suspended_handlers(newest))
-        release_sources()
-
-    async def check_shared_objects(self) -> None:
-        """Adds to `findings` the objects that are stored twice. No command may run meanwhile."""
-        pacer = Pacer()
-        for findings in find_shared_objects(self.state):
-            self.findings.add(findings)
-            await pacer.rest()
 
     def blank_copy(self) -> Machine:
         """Returns a machine of the same class that has no state, and repeats no warnings."""
@@ -335,7 +313,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
                     if has_inactive:
                         RUNNING.drafts = None
             if watches_rows and row_check.log.uses:
-                self.findings.add(row_check.after_command(command, state))
+                row_check.after_command(command, state)
             if moment._changed is not None:
                 self.watched.ran(signature)
             if len(attributes) != self._attributes and (strays := self._remove_undeclared()) and transactions is None:
@@ -432,7 +410,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
         self._dispatcher = Dispatcher(interface, self.versions, self._moment, self.part_methods)
-        self._row_check = RowCheck(interface)
+        self._row_check = self.node_host.mistake_checks.row_checks(interface)
         self.part_methods.clear()
         self.query_routes = Recent()
         self.watched.forget()
@@ -471,7 +449,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
             )
         if not self.has_begun:
             return b""
-        await self.check_shared_objects()
+        await self.node_host.mistake_checks.check_shared_objects(self.state)
         return await snapshot_of(self.interface, self.state, self._moment, self.versions, self.warn_once)
 
     def reached(self, index: int) -> None:

@@ -8,6 +8,7 @@ from raftify_ffi import Timed
 from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 
+from .checked_replica import CheckedReplica
 from .replica import Replica
 
 BANK = """
@@ -98,9 +99,9 @@ def running(code: str) -> dict[str, str]:
     return {"#run": code.replace("\n", "\n        ")}
 
 
-def replica_of(module: Any) -> Replica:
+def replica_of(module: Any) -> CheckedReplica:
     """The accounts "ann" and "bob" have 100 cents each."""
-    replica = Replica(module.Bank, format=7)
+    replica = CheckedReplica(module.Bank, format=7)
     for name in ("ann", "bob"):
         replica.call(module.Bank.open, name, module.Account(99))
     return replica

@@ -29,10 +29,13 @@ class Replica:
         self.format = format
         self._make = make
         self._index = 0
-        self.machine = Machine(make())
+        self.machine = self._new_machine()
         # Some programs also run this on older releases, which have the entry in `first`.
         entry = getattr(self.machine, "first", None) or self.machine.bootstrap.entry
         self.apply(as_older_release(entry) if legacy else entry)
+
+    def _new_machine(self) -> Machine:
+        return Machine(self._make())
 
     @property
     def state(self) -> Any:
@@ -58,7 +61,7 @@ class Replica:
     async def restart(self, release: Callable[[], Replicated] | None = None) -> None:
         snapshot = await self.snapshot()
         self._make = release or self._make
-        self.machine = Machine(self._make())
+        self.machine = self._new_machine()
         self.machine.restore(snapshot)
 
 

@@ -361,9 +361,9 @@ def test_an_atomic_base_class_does_not_hide_the_handler_of_another_base(load: Lo
     ],
 )
 def test_the_mistakes_of_on_alarm_are_still_found(load: Load, edit: dict[str, str], warning: str) -> None:
-    machine = replica_of(load(BANK, edit)).machine
-    machine.check_calls()
-    assert [text for text in machine.findings.texts() if warning in text]
+    replica = replica_of(load(BANK, edit))
+    replica.check_source()
+    assert [text for text in replica.warnings() if warning in text]
 
 
 # ---- versions --------------------------------------------------------------------------------------------------------
@@ -465,7 +465,7 @@ def test_the_warning_for_a_dropped_change_recommends_an_atomic_class(load: Load)
         module = load(BANK, edit)
         replica = replica_of(module)
         replica.call(module.Bank.transfer, "ann", "bob", 5)
-        texts = replica.machine.findings.texts()
+        texts = replica.warnings()
         assert len(texts) == count and all("`atomic=True`" in text for text in texts)
 
 
@@ -476,5 +476,5 @@ async def test_that_warning_gives_other_advice_where_atomic_is_impossible_or_pen
 
     for replica, advice in ((with_part, "holds copies of its values"), (pending, "once version 2 is active")):
         replica.call(type(replica.state).transfer, "ann", "bob", 5)
-        (text,) = replica.machine.findings.texts()
+        (text,) = replica.warnings()
         assert advice in text and "atomic=" not in text

@@ -15,6 +15,7 @@ import pytest
 from raftify_ffi import InvalidConfig, Raft, Replicated, SnapshotFailed, Table, Timed, command
 from support.harness import one_node
 from support.polling import until
+from support.replicated.checked_replica import CheckedReplica
 from support.replicated.replica import Replica
 
 
@@ -66,13 +67,13 @@ def test_an_alarm_handler_that_never_runs_gets_one_warning(handler: Any, mistake
         def __init__(self) -> None:
             self.offer = Offer()
 
-    machine = Replica(Shop if is_part else Offer).machine
-    machine.check_calls()
+    replica = CheckedReplica(Shop if is_part else Offer)
+    replica.check_source()
 
     if mistake is None:
-        assert not machine.findings.texts()
+        assert not replica.warnings()
     else:
-        (message,) = machine.findings.texts()
+        (message,) = replica.warnings()
         assert message.startswith(f"{__file__}:") and f"is {mistake}, so it never runs" in message
 
 

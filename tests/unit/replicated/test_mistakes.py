@@ -19,6 +19,7 @@ from raftify_ffi._checks.mistakes.object_walk import objects_in_state
 from raftify_ffi._checks.mistakes.query_writes import find_query_writes
 from raftify_ffi._replicated.definition.replicated import versions_of
 from support.harness import one_node
+from support.replicated.checked_replica import CheckedReplica
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
@@ -618,16 +619,16 @@ class Depot(Replicated):
 """
 
 
-def depot(load: Load, body: str, *edits: dict[str, str]) -> Replica:
-    return Replica(load(DEPOT, {"BODY": body.replace("\n", "\n        ")}, *edits).Depot, format=7)
+def depot(load: Load, body: str, *edits: dict[str, str]) -> CheckedReplica:
+    return CheckedReplica(load(DEPOT, {"BODY": body.replace("\n", "\n        ")}, *edits).Depot, format=7)
 
 
-async def warnings_after_runs(replica: Replica) -> list[str]:
+async def warnings_after_runs(replica: CheckedReplica) -> list[str]:
     for _ in range(2):
         with suppress(Refused, KeyError):
             replica.call(type(replica.state).run, 1)
         await replica.snapshot()
-    return replica.machine.findings.texts()
+    return replica.warnings()
 
 
 @pytest.mark.parametrize(
@@ -748,7 +749,7 @@ def test_only_the_first_runs_that_use_rows_are_watched(load: Load) -> None:
         replica = depot(load, body)
         for number in [harmless_number] * 100 + [2]:
             replica.call(type(replica.state).run, number)
-        assert len(replica.machine.findings.texts()) == warning_count
+        assert len(replica.warnings()) == warning_count
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -775,8 +776,8 @@ async def test_rows_get_a_warning_exactly_if_a_dict_would_have_kept_a_change(loa
 
         with suppress(Refused):
             replica.call(module.Depot.run, 1)
-        assert bool(replica.machine.findings.texts()) == (loses_change and "raise" not in actions)
-        if replica.machine.findings.texts() or generator.random() < 0.2:
+        assert bool(replica.warnings()) == (loses_change and "raise" not in actions)
+        if replica.warnings() or generator.random() < 0.2:
             await replica.restart()
 
 

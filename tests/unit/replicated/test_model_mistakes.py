@@ -9,9 +9,9 @@ import pytest
 from raftify_ffi._checks.mistakes.calls import find_calls
 from raftify_ffi._checks.mistakes.query_writes import find_query_writes
 from raftify_ffi._replicated.definition.replicated import versions_of
+from support.replicated.checked_replica import CheckedReplica
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
-from support.replicated.replica import Replica
 
 DESK = """
 from pydantic import BaseModel, Field, field_validator, model_validator
@@ -120,9 +120,9 @@ def test_a_query_that_changes_a_model(load: Load, line: str, count: int) -> None
 async def test_a_changed_row_and_an_object_that_is_stored_twice(load: Load, line: str, expected: Any) -> None:
     parameters = ", request: Request, numbered: Numbered, fields: dict[str, str], at: datetime"
     module = load(DESK, {"pass  # run": line, parameters: ""})
-    replica = Replica(module.Desk, format=7)
+    replica = CheckedReplica(module.Desk, format=7)
     replica.call(module.Desk.run)
-    await replica.machine.check_shared_objects()
+    await replica.check_shared_objects()
 
-    texts = replica.machine.findings.texts()
+    texts = replica.warnings()
     assert [expected in one for one in texts] == [True] if expected else not texts

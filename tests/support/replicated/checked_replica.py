@@ -1,0 +1,25 @@
+"""A `Replica` that looks for mistakes in its class, as a node does."""
+
+from __future__ import annotations
+
+from raftify_ffi._checks.mistakes.finder import MistakeFinder
+from raftify_ffi._replicated.machine.machine import Machine
+
+from .replica import Replica
+
+
+class CheckedReplica(Replica):
+    def _new_machine(self) -> Machine:
+        machine = super()._new_machine()
+        self._finder = MistakeFinder.without_node(machine)
+        return machine
+
+    def check_source(self) -> None:
+        self._finder.check_source(self.machine.declared)
+
+    async def check_shared_objects(self) -> None:
+        await self._finder.check_shared_objects(self.state)
+
+    def warnings(self) -> list[str]:
+        """Returns what was found since the last restart."""
+        return self._finder.findings.texts()
