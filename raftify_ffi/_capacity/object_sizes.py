@@ -92,15 +92,15 @@ def _formats(sequence: type) -> list[_Format]:
     return formats
 
 
-_FORMATS: Final = _formats(list)
-_FORMATS_WITH_SETS: Final = _formats(set)
+FORMATS: Final = _formats(list)
+FORMATS_WITH_SETS: Final = _formats(set)
 
 
 def contents_of(
     entry: bytes | memoryview, max_items: float = inf, max_memory: float = inf, has_sets: bool = False
 ) -> Contents:
     """Reads the headers of the encoded values. It stops as soon as they exceed one of the limits."""
-    formats = _FORMATS_WITH_SETS if has_sets else _FORMATS
+    formats = FORMATS_WITH_SETS if has_sets else FORMATS
     at = items = values = memory = 0
     end = len(entry)
     while at < end and items <= max_items and memory <= max_memory:
