@@ -444,8 +444,8 @@ def rebuilt(
         raise InvalidUsage(f"{source}: no such file or directory; check the path")
     if token and node_id is None:
         raise InvalidUsage("--token requires --id, because it applies to one node's directory")
+    from .._archive.log_restore import restore_log
     from .._ffi.offline import rebuild
-    from .._node.log_restore import restore_log
 
     build = partial(restore_log, source, log) if log else partial(rebuild, source)
 

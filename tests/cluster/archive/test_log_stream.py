@@ -19,9 +19,9 @@ from raftify_ffi import (
     command,
 )
 from raftify_ffi._archive.cluster_log import read_log
+from raftify_ffi._archive.log_restore import restore_log
 from raftify_ffi._ffi.chunks import Chunk, read_chunks
 from raftify_ffi._ffi.offline import inspect
-from raftify_ffi._node.log_restore import restore_log
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 from support.harness import free_addrs, one_node, quick_config, wait_for_repair
