@@ -23,7 +23,7 @@ from .._model.config import Config
 from .._model.paths import expand_path, resolved
 from .._util.cancel_scope import shielded, within_seconds
 from .._util.monkey_patching import uses_gevent
-from .development_advice import with_development_advice
+from .classes.development_advice import with_development_advice
 from .directory_conflict import DirectoryConflict, WorkerDismissed
 from .running import RunningNode
 from .shutdown import Shutdown

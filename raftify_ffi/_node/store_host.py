@@ -41,10 +41,10 @@ from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest,
 from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
 from .classes.class_host import ClassHost
+from .classes.development_advice import add_development_advice
 from .classes.leader_contact import LeaderContact
 from .classes.release_checks import ReleaseChecks
 from .classes.unreported_time import UnreportedTime
-from .development_advice import add_development_advice
 from .read import store_damage
 from .readiness import watch_readiness
 from .rebuild import Rebuild

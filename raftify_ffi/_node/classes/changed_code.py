@@ -34,8 +34,8 @@ from ..._replicated.api.classes import Interface
 from ..._replicated.api.nodes import CodeChecks, Machine, needs_carry_over
 from ..._replicated.formats import CARRY_OVER_FORMAT
 from ..._util.threads import in_thread
-from ..development_advice import with_development_advice
 from ..running import RunningNode
+from .development_advice import with_development_advice
 
 POLL_INTERVAL_S: Final = 0.25
 _LEADER_POLL_INTERVAL_S: Final = 0.01

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from .._errors import RaftError, WrongDirectory
+from ..._errors import RaftError, WrongDirectory
 
 
 def add_development_advice(error: RaftError, directory: Path | str | None) -> None:
