@@ -1,7 +1,8 @@
 """`Caller`: the interface to a cluster for everything above the log, such as typed calls, the kit and SQL.
 
-A node implements it in `_node/node_caller.py`, and a client in `_client/client_caller.py`. Each provides a transport,
-and a way to find the class name and version under which a command is sent. The rest is shared.
+A node implements it in `_node/node_caller.py` and its subclasses, and a client in `_client/client_caller.py`.
+Each provides a transport, and a way to find the class name and version under which a command is sent. The rest
+is shared.
 """
 
 from __future__ import annotations

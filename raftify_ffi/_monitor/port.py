@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._ffi.logs import NodeLog
+from .._model.store_kind import CLASS_PREFIX
 from .._telemetry.metrics import CONTENT_TYPE
 from .frame import frame
 from .kit_metrics import READERS, kit_metrics
@@ -91,6 +92,8 @@ class MonitoringPort(Server):
         self.is_starting = True
         self._raft = raft
         self._caller = raft._caller
+        self._is_sql = raft._driver.is_sql
+        self._is_class = raft._driver.store.kind.startswith(CLASS_PREFIX)
         loop = asyncio.get_running_loop()
         self._readiness = _OnLoop(loop, lambda: raft.readyz(timeout=_READY_TIMEOUT_S))
         self._overview = _OnLoop(loop, self._read_overview)
@@ -127,7 +130,7 @@ class MonitoringPort(Server):
         return 503, f"{reason}; for details, run raftify_cli status"
 
     def metrics(self) -> str:
-        if self._caller.is_sql:
+        if self._is_sql:
             return self._raft.metrics() + sql_metrics(self._raft.node_id, self._raft.store)
         overview = self._current_overview()
         return self._raft.metrics() + kit_metrics(self._raft.node_id, overview or {}, time.time())
@@ -136,13 +139,13 @@ class MonitoringPort(Server):
         overview, node, status = self._current_overview(), self._caller.running, self._raft.status
         is_ready = node is not None and node.is_ready() and status.leader_id is not None
         disk = None if node is None else node.disk()
-        return frame(status, disk, overview, is_ready, time.time(), is_sql=self._caller.is_sql)
+        return frame(status, disk, overview, is_ready, time.time(), is_sql=self._is_sql)
 
     def _current_overview(self) -> Overview | None:
         """Returns None while the state is unavailable. A node that is replaying its log would report the past."""
-        machine, node = self._caller.machine, self._caller.running
-        if machine is None:
+        if not self._is_class:
             return {}
+        node = self._caller.running
         if node is None or not node.is_ready():
             return None
         until, overview = self._reusable

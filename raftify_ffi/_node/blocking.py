@@ -239,8 +239,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
         """Returns `fn(store)` without contacting the cluster. `fn` runs on the node's thread, so return a copy."""
 
         async def read(raft: Raft[S]) -> T:
-            if (machine := raft._caller.machine) is not None:
-                await machine.activation.wait_for_whole_state()
+            await raft._caller.wait_for_whole_state()
             return raft.stale_read(fn)
 
         return self._run_on_node("stale_read()", read)

@@ -1,7 +1,7 @@
 """One run of a node. It has four parts, each of which uses only those before it:
 
 - `RunningNode` accepts calls, and has the status and the events.
-- `StoreHost` opens the store, and passes it the engine's requests.
+- `StoreHost` opens the store, and passes it the engine's requests. Its `StoreServices` depend on the kind of store.
 - `Shutdown` stops both.
 - `Startup` starts both.
 
@@ -16,19 +16,16 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from .._bridge.registry import nodes_and_clients
-from .._capacity.plan import NodePlan
 from .._errors import ApplyError, RaftError, error_from_json
 from .._ffi.constants import EVENT_CLOSED, EVENT_COMPLETION, EVENT_LOG, EVENT_NOTICE
 from .._ffi.event_queue import Record
 from .._ffi.logs import hand_over
 from .._model.config import Config
 from .._model.events import event_from_json
-from .._model.store_interface import Store
-from .._model.store_kind import SQL_STORE
-from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
 from .._util.monkey_patching import in_notebook
 from .directory_conflict import DirectoryConflict
+from .driver import StoreDriver
 from .running import RunningNode
 from .shutdown import Shutdown
 from .startup import Startup
@@ -42,19 +39,18 @@ class Lifecycle:
         self,
         node_id: int,
         addr: str,
-        store: Store,
+        driver: StoreDriver,
         config: Config,
         *,
         peers: Mapping[int, str] | None,
         logger: object,
-        machine: Machine | None,
         spans: ApplySpans | None,
     ) -> None:
         self._given_addr = addr
-        plan = NodePlan.of_node(node_id, peers or {}, store.kind == SQL_STORE, config.disk_reserve)
+        plan = driver.plan(node_id, peers or {}, config)
 
         self.node = RunningNode(node_id, addr, config.request_timeout, logger)
-        self.host = StoreHost(self.node, store, machine, config, plan, spans)
+        self.host = StoreHost(self.node, driver.new_services, config, plan, spans)
         self.shutdown = Shutdown(self, self.node, self.host, config)
         conflict = DirectoryConflict(self.node.log, _is_held_here, lambda: self.node.stop.has_begun)
         self.startup = Startup(

@@ -1,89 +1,44 @@
-"""`NodeCaller`: the `Caller` of a `Raft`, and its access to the running node.
-
-A member has the state, so it knows the active version, and runs typed queries itself.
-"""
+"""`NodeCaller`: the `Caller` of a `Raft`, and its access to the running node."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec
 
-import msgspec
-
-from .._apply.query import Work
 from .._bridge.proposals import Outbox
 from .._calls.call_marks import LATEST
 from .._calls.caller import Caller
-from .._calls.calls import Path, check_method, with_active_version
-from .._calls.routes import Route, Routes, suffix_of
-from .._errors import Closed, FormatTooNew, InvalidArgument, NotLeader, RaftError, RaftTimeout, Refused, plain_copy
+from .._calls.routes import Routes
+from .._errors import Closed, InvalidArgument, Refused
 from .._ffi.event_queue import Answer
 from .._ffi.node import NativeNode, NodeRequest
-from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
+from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.address import local_address
 from .._model.config import Config
-from .._model.reentrancy import inside_store, refuse_inside_store
+from .._model.reentrancy import refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store_interface import Store
-from .._model.store_kind import SQL_STORE
-from .._model.wrong_cluster import SQL_CLUSTER
-from .._replicated.api.classes import (
-    Command,
-    Interface,
-    Method,
-    PartMethod,
-    Query,
-    Signature,
-    check_older_caller,
-    query_at,
-    refused,
-    result_reader,
-)
-from .._replicated.api.nodes import Machine, answer_local_query
-from .classes.query_batches import QueryBatches
 from .read import Read
 from .running import RunningNode
 from .stop_state import Phase
-from .wait_reason import awaited
 
 P = ParamSpec("P")
-T = TypeVar("T")
 
 _SNAPSHOT_TIMEOUT_S: Final = 600.0
 
 
-@dataclass(frozen=True, slots=True)
-class _QueryRoute:
-    """What the calls of one query have in common while one class version is active."""
-
-    interface: Interface
-    work: Work
-    name: str
-    #: The name and the path to the query's part, in encoded form.
-    prefix: bytes
-    write: Callable[[tuple[Any, ...], dict[str, Any]], bytes]
-    result: Callable[[bytes], Any]
-
-
 class NodeCaller(Caller):
-    """Calls a cluster through one of its members, which may not have started yet."""
+    """Calls a cluster through one of its members, which may not have started yet. Subclasses add the typed calls."""
 
-    def __init__(self, node_id: int, config: Config, store: Any, node_store: Store, machine: Machine | None) -> None:
+    def __init__(self, node_id: int, config: Config, store: Any, node_store: Store, routes: Routes) -> None:
         """`store` is the application's object, and `node_store` is what the node calls."""
-        # The machine clears its cache when another version or library format becomes active.
-        super().__init__(Routes() if machine is None else machine.part_methods, config.tls)
+        super().__init__(routes, config.tls)
         self._node_id, self._store = node_id, store
         self._node_store = node_store
         self.config = config
-        #: The machine that keeps the state if the store derives from `Replicated`.
-        self.machine = machine
         self.running: RunningNode | None = None
-        self._query_batches: QueryBatches | None = None
         #: Whether `close` has been called.
         self.is_closed = False
 
@@ -95,8 +50,11 @@ class NodeCaller(Caller):
             self._node_store.release_state()
 
     def state(self) -> Any:
-        """Returns the store, which becomes a different object when a new version is activated."""
-        return self._store if self.machine is None else self.machine.state
+        """Returns the application's object that holds the state."""
+        return self._store
+
+    async def wait_for_whole_state(self) -> None:
+        """Waits while an activation changes that object."""
 
     def local_addr(self, addr: str) -> str | None:
         if not self.config.listen_addr or self.running is None or addr != self.running.addr:
@@ -135,19 +93,8 @@ class NodeCaller(Caller):
             timeout = await node.opened(timeout, self.default_timeout if default is None else default)
         return node, timeout
 
-    async def _with_state(self, timeout: Timeout) -> tuple[RunningNode, Timeout]:
-        """Like `opened`, but also waits for the initial state. For a `Replicated` class, that state comes from the
-        log, not from this node's `__init__`.
-        """
-        node, timeout = await self.opened(timeout)
-        if self.machine is not None:
-            timeout = await _first_state(node, self.machine, timeout)
-        return node, timeout
-
     def read(self, fn: Callable[[Any], Any] | None, timeout: Timeout) -> Read[Any, Any]:
-        """Returns a linearizable read, which also waits for the initial state."""
-        if self.machine is not None and not self.machine.has_begun:
-            return Read(lambda: None, self._with_state, self.state, fn, timeout)
+        """Returns a linearizable read. If the initial state comes from the log, it also waits for that."""
         return Read(self._open_node, self.opened, self.state, fn, timeout)
 
     def caught_up(self) -> Read[Any, None]:
@@ -174,6 +121,10 @@ class NodeCaller(Caller):
 
     async def snapshot(self, timeout: Timeout) -> SnapshotInfo:
         return SnapshotInfo.from_json(await self.request(NativeNode.snapshot, timeout, _SNAPSHOT_TIMEOUT_S))
+
+    async def check_activation(self, version: int, timeout: Timeout, default: float) -> Timeout:
+        """Raises `ApplyError` if the activation is known to go wrong. Returns the remaining timeout."""
+        return timeout
 
     # ---- the transport -----------------------------------------------------------------------------------------------
 
@@ -207,204 +158,3 @@ class NodeCaller(Caller):
 
     async def status(self, timeout: Timeout = DEFAULT) -> Status:
         return self.node().status()
-
-    # ---- typed calls -------------------------------------------------------------------------------------------------
-
-    @property
-    def is_sql(self) -> bool:
-        """Whether the store is an `SqliteStore`. Checking its name avoids importing the SQL layer."""
-        return any(kind.__name__ == SQL_STORE for kind in type(self._store).__mro__)
-
-    def _class_machine(self) -> Machine:
-        if self.machine is None:
-            if self.is_sql:
-                raise InvalidArgument(SQL_CLUSTER)
-            raise InvalidArgument(
-                "call() requires a store that derives from Replicated, but this node's store is a "
-                f"{type(self._store).__name__}; use propose() and read()"
-            )
-        return self.machine
-
-    async def _first_route(
-        self, method: Method[Any, Any, Any], path: Path | None, timeout: Timeout
-    ) -> tuple[Route, Timeout]:
-        machine = self._class_machine()
-        if not machine.has_begun:
-            _, timeout = await self._with_state(timeout)
-        return self._route(machine, method, path), timeout
-
-    def _route(self, machine: Machine, method: Method[Any, Any, Any], path: Path | None) -> Route:
-        interface = machine.interface
-        if path is None:
-            signature, prefix = _look_up(machine, method)
-        else:
-            of_part, prefix = path.method_on(machine, method)
-            signature = of_part.signature
-        assert prefix is not None
-        result = result_reader(method, signature, interface.version)
-        return self._keep(Route(method, path, interface, prefix, signature.write, suffix_of(path), result))
-
-    def _route_after_invalid_arguments(self, route: Route, error: InvalidArgument, learned: set[str]) -> Route:
-        machine = self._class_machine()
-        raise with_active_version(error, machine.interface, max(machine.interfaces)) from None
-
-    async def _route_after_refusal(
-        self, route: Route, refusal: Refused, limit: float | None, learned: set[str]
-    ) -> Route | None:
-        machine = self._class_machine()
-        if refusal.code != "raftify.version" or machine.interface is route.interface:
-            return None
-        # Another version was activated between the call and its position in the log.
-        return self._route(machine, route.method, route.path)
-
-    async def _query(
-        self,
-        method: Query[Any, Any, T],
-        arguments: tuple[Any, ...],
-        named: dict[str, Any],
-        timeout: Timeout,
-        path: Path | None,
-    ) -> T:
-        if inside_store():
-            refuse_inside_store("call()")
-        machine = self.machine or self._class_machine()
-        if not machine.has_begun:
-            _, timeout = await self._with_state(timeout)
-
-        while True:
-            route = machine.query_routes.get(method if path is None else (method, path.data))
-            if route is None:
-                route = _query_route(machine, method, path)
-            try:
-                data = route.write(arguments, named)
-            except InvalidArgument as error:
-                raise with_active_version(error, route.interface, max(machine.interfaces)) from None
-
-            try:
-                answer = await self._run_query(route, data, timeout)
-            finally:
-                LATEST.ended()
-            if answer is None:
-                continue  # another version has become active meanwhile
-            try:
-                return route.result(answer)  # type: ignore[no-any-return]
-            except msgspec.DecodeError as error:
-                raise RaftError(f"the result does not match {method!r} ({error}); call {route.name}") from None
-
-    def _run_query(self, route: _QueryRoute, data: bytes, timeout: Timeout) -> Awaitable[bytes | None]:
-        """Runs a query on this member, once all previously acknowledged writes are applied."""
-        queries = self._query_batches
-        if queries is None or queries.node is not self.running or asyncio._get_running_loop() is not queries.node.home:
-            return self._run_query_at_home(route, data, timeout)
-        timeout_ms = DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout)
-        return queries.put(route.work, route.name, route.prefix, data, timeout_ms)
-
-    async def _run_query_at_home(self, route: _QueryRoute, data: bytes, timeout: Timeout) -> bytes | None:
-        """Waits for the node to open, and moves to its event loop."""
-        node, timeout = await self.opened(timeout)
-        if asyncio.get_running_loop() is not node.home:
-            return await node.bridge.at_home(self._run_query_at_home(route, data, timeout), self.limit(timeout))
-        if self._query_batches is None or self._query_batches.node is not node:
-            self._query_batches = QueryBatches(node)
-        return await self._run_query(route, data, timeout)
-
-
-async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) -> Timeout:
-    """Waits until the initial state is available, and returns the remaining timeout. Raises if the node stops first, or
-    if its application is too old for the cluster.
-    """
-    if machine.has_begun:
-        return timeout
-    limit = seconds(timeout, node.request_timeout)
-    since = time.monotonic()
-    bootstrap = machine.bootstrap
-    begun, ended = asyncio.ensure_future(bootstrap.begun.wait()), asyncio.ensure_future(node.ended.wait())
-    rejected = asyncio.ensure_future(bootstrap.rejected.wait())
-    # The engine fails this read immediately if the application is too old, or the state is invalid.
-    serves = asyncio.ensure_future(node.request(NativeNode.read, limit, node.request_timeout))
-    try:
-        await asyncio.wait([begun, ended, rejected, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
-        if serves.done() and isinstance(error := serves.exception(), (FormatTooNew, NotLeader)):
-            raise plain_copy(error)
-        left = remaining(limit, since)
-        await asyncio.wait([begun, ended, rejected], timeout=left, return_when=asyncio.FIRST_COMPLETED)
-        if ended.done():
-            raise plain_copy(ended.result() or Closed(f"{node.name} is closed"))
-        if not begun.done():
-            if rejected.done():
-                raise plain_copy(rejected.result())
-            name = machine.interface.cls.__name__
-            reason = bootstrap.obstacle or f"no leader has written the initial state of {name} yet"
-            if not bootstrap.obstacle and (now := node.status()).leader_id is None:
-                reason += f": {awaited(now, {})}. To wait longer, first call wait_for(ready=True, timeout=…)"
-            elif not bootstrap.obstacle and bootstrap.problems:
-                reason += f": {bootstrap.problems[0]}"
-            raise RaftTimeout(f"{node.name}: timed out after {limit:g} s: {reason}", retryable=True)
-    finally:
-        for waiting in (begun, ended, rejected, serves):
-            waiting.cancel()
-        await asyncio.gather(serves, return_exceptions=True)
-    return remaining(limit, since)
-
-
-def _query_route(machine: Machine, query: Query[Any, Any, Any], path: Path | None) -> _QueryRoute:
-    """Looks up a query in the active version, and keeps the route for later calls."""
-    # Another thread may activate a version meanwhile. It replaces the cache after the interface.
-    routes = machine.query_routes
-    interface = machine.interface
-    method, _ = _look_up(machine, query) if path is None else path.method_on(machine, query)
-    signature = method.signature if isinstance(method, PartMethod) else method
-    result = result_reader(query, signature, interface.version)
-
-    work = partial(answer_local_query, machine, interface, method)
-    encoded_path = suffix_of(path)
-    prefix = msgspec.msgpack.encode((signature.where, encoded_path))
-    route = _QueryRoute(interface, work, signature.where, prefix, signature.write, result)
-    routes.keep(query if path is None else (query, path.data), route, len(encoded_path))
-    return route
-
-
-def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature, bytes | None]:
-    """Returns the method's signature in the active version, and the prefix of its encoded calls (None for a query).
-    Callers may pass the method of any version that this application knows.
-    """
-    interface = machine.interface
-    kinds = {one.cls for one in machine.interfaces.values()}
-    check_method(method, f"{interface.cls.__name__}.")
-    bases = {base for kind in kinds for base in kind.__mro__}
-    if method.owner not in bases and str(method.owner) in map(str, bases):  # the same module and name
-        text = (
-            f"{interface.cls.__name__} was defined again, but the node still runs the definition that it was started "
-            "with; to use the new one, close the node and start it again"
-        )
-        if not any(type(getattr(kind, method.__name__, None)) is type(method) for kind in kinds):
-            raise InvalidArgument(f"{method!r}: {text}")
-        machine.warn_once(f"definition {id(method.owner)}", text)
-    elif method.owner not in bases:
-        places = [part for part in interface.parts.values() if method.owner and issubclass(part.cls, method.owner)]
-        hint = (
-            f"; {places[0].where} is {places[0].text}, so use raft.at({places[0].attribute!r}, …).call(…)"
-            if places
-            else ""
-        )
-        raise InvalidArgument(
-            f"{method!r} is not a method of {interface.cls.__name__}, which is this node's store{hint}"
-        )
-    mine = getattr(interface.cls, method.__name__, None)
-    if isinstance(method, Command):
-        name = mine.name if isinstance(mine, Command) else method.name
-        signature = interface.commands.get(name)
-        beginning = interface.beginning(name)
-    else:
-        signature = query_at(mine, interface.version)
-        beginning = None
-    if signature is None:
-        following = interface.version + 1
-        cure = f"; once every member runs the new application, run: raftify_cli version set ADDR {following}"
-        raise refused(
-            f"{method!r} does not exist in version {interface.version} of {interface.name}, which is the active "
-            f"version{cure if following in machine.interfaces else ''}",
-            interface.version,
-        ).of_the_library()
-    check_older_caller(method, signature, interface)
-    return signature, beginning

@@ -13,7 +13,6 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
 
-from .._apply.byte_store import inspect_store
 from .._bridge.proposals import outcomes_of
 from .._calls import integrity
 from .._calls.calls import Path
@@ -42,15 +41,13 @@ from .._model.ticket import ClusterJoinTicket, ticket_for_node
 from .._model.tls import TlsConfig, pinned
 from .._model.watch import Watch
 from .._replicated.api.classes import Method, P, Query, R
-from .._replicated.api.nodes import machine_of
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import despite_cancellation
-from .classes.maintenance import run_maintenance
 from .conditions import wait_for_conditions
+from .driver import driver_for
 from .leadership import Leadership
 from .lifecycle import Lifecycle
-from .node_caller import NodeCaller
 from .read import Read, run_reader
 from .requested_ids import completed_ticket, request_id, resolve_id, split_addresses
 from .running import RunningNode
@@ -116,10 +113,7 @@ class Raft(Generic[S]):
             text = "node %d ignores the setting raft.id = %r, because it was given its own id; remove the setting"
             raft_log.warning(text, node_id, configured, extra={"node_id": node_id})
 
-        #: The machine that keeps the state if the store derives from `Replicated`.
-        self._machine = machine_of(store)
-        #: The store as the node calls it.
-        self._node_store = self._machine or inspect_store(store)
+        self._driver = driver_for(store)
 
         self._peers = checked_peers(peers if peers is not None else config.initial_peers)
         if self._peers and node_id in self._peers and len(learners_of(self._peers)) == len(self._peers):
@@ -131,7 +125,7 @@ class Raft(Generic[S]):
             )
 
         self._node_id, config, self._peers = resolve_id(self._given_id, self._raft_addr, config, self._peers)
-        self._caller = NodeCaller(self._node_id, config, store, self._node_store, self._machine)
+        self._caller = self._driver.new_caller(self._node_id, config)
         self._join_ticket: ClusterJoinTicket | None = None
         self._logger: object = None
         #: Whether the `async with` block has ended.
@@ -351,11 +345,10 @@ class Raft(Generic[S]):
         lifecycle = Lifecycle(
             self._node_id,
             self._raft_addr,
-            self._node_store,
+            self._driver,
             self.config,
             peers=self._peers,
             logger=self._logger,
-            machine=self._machine,
             spans=trace_proposals(self, self._caller, {"raftify.node_id": self._node_id}, applies=True),
         )
         self._lifecycle = lifecycle
@@ -373,12 +366,7 @@ class Raft(Generic[S]):
 
     def _spawn_tasks(self, lifecycle: Lifecycle) -> list[asyncio.Task[None]]:
         node = lifecycle.node
-        tasks = []
-        if self._machine is not None:
-            work = run_maintenance(
-                self, self._caller, node, self._machine, lifecycle.host.checks, lifecycle.host.unreported
-            )
-            tasks.append(node.spawn("maintenance", "the maintenance", work))
+        tasks = lifecycle.host.services.spawn_tasks(self, self._caller)
         if self.config.replace_lost_voters is not None:
             work = replace_lost_voters(node, self.members, self._caller.tls, self.config.replace_lost_voters)
             tasks.append(node.spawn("voter_replacement", "the voter replacement", work))
@@ -600,12 +588,8 @@ class Raft(Generic[S]):
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
         if node.was_held_back and node.has_invalid_state():
             raise NotLeader(f"{node.name} cannot serve requests: {node.status().error}", retryable=True)
-        if not node.caught_up and self._lifecycle is not None and self._lifecycle.host.awaits_replay_check:
-            text = f"{node.name} has not passed the check of this release's replay; wait until it is ready"
-            raise NotLeader(text, retryable=True)
-        machine = self._caller.machine
-        if machine is not None and machine.activation.was_interrupted:
-            raise Closed(f"{node.name} has stopped in the middle of an activation; restart it")
+        if self._lifecycle is not None:
+            self._lifecycle.host.services.check_stale_read()
         return run_reader(fn, self.store)
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
@@ -894,7 +878,7 @@ class Raft(Generic[S]):
         """
         refuse_inside_store("set_version()")
         number = checked("version", "count", version)
-        await set_version(self._caller, self._node_store, number, timeout, force=force)
+        await set_version(self._caller, self._driver.store, number, timeout, force=force)
 
     async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
         """Sets the cluster's state quota, and enforces it. The value survives restarts and leader changes.

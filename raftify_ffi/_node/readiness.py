@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from .._errors import RaftError, Removed
 from .._ffi.node import NativeNode
 from .._model.background import CLOSED
-from .._replicated.api.nodes import Machine
 from .running import RunningNode
 
 _RETRY_DELAY_S: Final = 0.5
 
 
-async def watch_readiness(node: RunningNode, machine: Machine | None) -> None:
+async def watch_readiness(node: RunningNode, wait_for_state: Callable[[], Awaitable[None]]) -> None:
     """Sets `node.caught_up` once a linearizable read has succeeded, and the store has its initial state."""
     while not node.caught_up:
         if node.status().leader_id is None:
@@ -27,6 +27,5 @@ async def watch_readiness(node: RunningNode, machine: Machine | None) -> None:
         except RaftError:  # the status has the reason, such as a full disk
             await asyncio.sleep(_RETRY_DELAY_S)
             continue
-        if machine is not None:
-            await machine.bootstrap.begun.wait()
+        await wait_for_state()
         node.caught_up = True

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 
-from .._calls.activation import check_activation
 from .._ffi.node import NativeNode
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.store_interface import Store
@@ -18,9 +17,7 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
     if needed_format := store.facts.activation_formats.get(version):
         timeout = await _wait_for_format(caller, version, needed_format, seconds(timeout, default))
 
-    if caller.machine is not None:
-        _, timeout = await caller.opened(timeout, default)
-        timeout = await check_activation(caller, version, timeout, default)
+    timeout = await caller.check_activation(version, timeout, default)
 
     request = NativeNode.force_machine_version if force else NativeNode.set_machine_version
     await caller.admin_request(request, timeout, version)

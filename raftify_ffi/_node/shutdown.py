@@ -24,7 +24,6 @@ from .._model.status import Role
 from .._util.cancel_scope import cancel_all
 from .._util.latch import Latch
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
-from .classes.final_snapshot import take_final_snapshot
 from .running import RunningNode
 from .stop_state import Phase, Reason
 from .store_host import StoreHost
@@ -51,6 +50,7 @@ class Shutdown:
         self._source = source
         self._node = node
         self._host = host
+        self._services = host.services
         self._config = config
 
         self._stop = node.stop
@@ -80,9 +80,8 @@ class Shutdown:
         try:
             await _wait_past_cancellation(self._stop.reason)
 
-            snapshot_covers_log = False
             if self._stop.phase is Phase.FINAL_SNAPSHOT:
-                snapshot_covers_log = await self._take_final_snapshot()
+                await self._take_final_snapshot()
             if self._stop.phase is Phase.FINAL_SNAPSHOT:  # nothing has cut the snapshot short
                 self.begin_close(self._timeouts.engine)
 
@@ -91,7 +90,7 @@ class Shutdown:
 
             await self._stop_store(applier)
             if not self._is_released:
-                await self._save_records(applier, snapshot_covers_log)
+                await self._services.after_stop(applier, max(self._grace, _URGENT_CLOSE_S))
             await in_thread(native.free)
         except asyncio.CancelledError:
             # The event loop is shutting down, so do the rest without awaiting.
@@ -110,7 +109,7 @@ class Shutdown:
         def stop_gracefully() -> bool:
             # Before Python 3.11, Ctrl-C makes `asyncio.run` cancel all tasks at the same time.
             nonlocal was_cancelled
-            if was_cancelled or self._host.machine is None or self._stop.phase >= Phase.CLOSING_ENGINE:
+            if was_cancelled or not self._services.takes_final_snapshot or self._stop.phase >= Phase.CLOSING_ENGINE:
                 return False
             was_cancelled = True
             self.close_gracefully(_URGENT_CLOSE_S)
@@ -162,7 +161,7 @@ class Shutdown:
         return DEFAULT_DRAIN_TIMEOUT_S if self._config.drain_timeout is None else self._config.drain_timeout
 
     def close_gracefully(self, limit: float | None, *, limits_snapshot: bool = False) -> None:
-        """Takes the final snapshot of a `Replicated` class, and then calls `begin_close(limit)`. Thread-safe.
+        """Takes the final snapshot if the store needs one, and then calls `begin_close(limit)`. Thread-safe.
 
         The snapshot may take `shutdown_snapshot_timeout`, but with `limits_snapshot` no longer than `limit`.
         """
@@ -174,7 +173,7 @@ class Shutdown:
         # The leader may count on a node as soon as it listens, even if `run()` has not returned yet.
         is_listening = node.applier is not None and node.applier.has_started
         is_serving = is_listening and self._stop.phase < Phase.CLOSING_ENGINE
-        if self._host.machine is None or snapshot_limit <= 0 or not is_serving:
+        if not self._services.takes_final_snapshot or snapshot_limit <= 0 or not is_serving:
             self.begin_close(limit)
         elif not self._stop.has_begun:
             self._timeouts = _Timeouts(snapshot_limit, limit)
@@ -206,11 +205,10 @@ class Shutdown:
 
     # ---- the steps of `_stop_node` -----------------------------------------------------------------------------------
 
-    async def _take_final_snapshot(self) -> bool:
-        """Returns whether a snapshot covers every command in the log. It gives up when the engine has stopped."""
-        node, host = self._node, self._host
-        assert host.machine is not None
-        snapshot = asyncio.ensure_future(take_final_snapshot(node, host.machine, host.checks, self._timeouts.snapshot))
+    async def _take_final_snapshot(self) -> None:
+        """Gives up when the engine has stopped."""
+        node = self._node
+        snapshot = asyncio.ensure_future(self._services.before_stop(self._timeouts.snapshot))
         engine_stopped = asyncio.ensure_future(self._engine_stopped.wait())
         with contextlib.suppress(asyncio.CancelledError):  # the event loop ends
             await asyncio.wait([snapshot, engine_stopped], return_when=asyncio.FIRST_COMPLETED)
@@ -222,11 +220,8 @@ class Shutdown:
                     "stopping without a final snapshot, because the event loop ended before close() had returned. "
                     "Start this node with the same code, and stop it again before you change a command"
                 )
-            return False
-        if (error := snapshot.exception()) is not None:
+        elif (error := snapshot.exception()) is not None:
             node.log.warning("stopping without a final snapshot: %s", text_of(error), exc_info=error)
-            return False
-        return snapshot.result()
 
     def _save_outcome(self, applier: Applier, error: RaftError | None) -> RaftError | None:
         """Saves the final status, and returns the error that stopped the node, or None after a close."""
@@ -254,19 +249,6 @@ class Shutdown:
 
         await applier.snapshots.stopped(self._grace)
         await self._host.stop_queries(self._grace)
-
-    async def _save_records(self, applier: Applier, snapshot_covers_log: bool) -> None:
-        """Records up to which index the code of a `Replicated` class has run, and its contact with the leader."""
-        host = self._host
-        if host.checks is not None and host.machine is not None:
-            # Otherwise other members may have applied the rest of this node's log.
-            knows_last_command = snapshot_covers_log or not self._node.status().peers
-            if knows_last_command:
-                # The machine's index omits the entries that it could not decode.
-                host.checks.code.end(max(host.machine.index, applier.applied_index))
-
-        if host.contact is not None:
-            await host.contact.save(max(self._grace, _URGENT_CLOSE_S))
 
     async def end(self, error: RaftError | None) -> None:
         """Closes the store, leaves the bridge and notifies the waiters. This also ends a node that failed to open."""

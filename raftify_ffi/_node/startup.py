@@ -23,7 +23,6 @@ from .._model.config import Config
 from .._model.paths import expand_path, resolved
 from .._util.cancel_scope import shielded, within_seconds
 from .._util.monkey_patching import uses_gevent
-from .classes.development_advice import with_development_advice
 from .directory_conflict import DirectoryConflict, WorkerDismissed
 from .running import RunningNode
 from .shutdown import Shutdown
@@ -145,20 +144,12 @@ class Startup:
         while not node.stop.has_begun:
             has_read_store = False
             try:
-                store_settings = await self._host.open(directory)
+                store_settings = await self._host.open(directory, self._conflict.check_free)
                 has_read_store = self._host.store.is_durable
-                await self._check_replay(directory)
                 return await self._open_engine(directory, {"log_dir": log_dir, **store_settings})
             except DirectoryInUse as error:
                 await self._conflict.resolve(directory, error, has_read_store=has_read_store)
         raise node.closed_during_startup()
-
-    async def _check_replay(self, directory: Path) -> None:
-        checks = self._host.checks
-        if checks is not None and checks.replay.needs_dry_run:
-            self._conflict.check_free(directory)  # a node that stops gracefully leaves nothing to replay
-            with with_development_advice(directory):
-                await checks.replay.dry_run(lambda: self._node.stop.has_begun)
 
     async def _open_engine(self, directory: Path, settings: Mapping[str, object]) -> NativeNode:
         node = self._node

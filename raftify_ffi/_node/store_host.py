@@ -5,22 +5,20 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from .._apply.applier import Applier
-from .._apply.byte_store import ByteStore
 from .._apply.loop_queries import LoopQueries
 from .._apply.queries import Queries
 from .._apply.query_threads import QueryThreads
-from .._apply.reused_stores import reset_if_reused
-from .._apply.store_code import store_code_id
 from .._apply.thread_queries import ThreadQueries
 from .._apply.traceback_log import TracebackLog
 from .._capacity.host import resident_memory
 from .._capacity.plan import NodePlan, ShareOwner
-from .._errors import RaftError, WrongDirectory
+from .._errors import RaftError
 from .._ffi.constants import (
     EVENT_APPLY,
     EVENT_DIGEST,
@@ -36,19 +34,14 @@ from .._model.config import Config, hung_program_of
 from .._model.native_config import checked
 from .._model.reentrancy import as_store
 from .._model.status import ShareStatus
-from .._model.store_interface import Host, Store
+from .._model.store_interface import Host
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
-from .._replicated.api.nodes import Machine
 from .._telemetry.tracing import ApplySpans
-from .classes.class_host import ClassHost
-from .classes.development_advice import add_development_advice
-from .classes.leader_contact import LeaderContact
-from .classes.release_checks import ReleaseChecks
-from .classes.unreported_time import UnreportedTime
 from .read import store_damage
 from .readiness import watch_readiness
 from .rebuild import Rebuild
 from .running import RunningNode
+from .services import NodeAccess, StoreServices
 from .store_reports import StoreReports
 from .switch_check import check_until_switch
 
@@ -65,8 +58,7 @@ class StoreHost:
     def __init__(
         self,
         node: RunningNode,
-        store: Store,
-        machine: Machine | None,
+        new_services: Callable[[NodeAccess], StoreServices],
         config: Config,
         plan: NodePlan,
         spans: ApplySpans | None,
@@ -74,46 +66,33 @@ class StoreHost:
         self._node = node
         self._config = config
         self._spans = spans
-        self.store = store
-        #: The state machine of a `Replicated` class, and the checks of its code.
-        self.machine = machine
-        self.checks: ReleaseChecks | None = None
-        #: The time for the alarms, if the class sets any.
-        self.contact: LeaderContact | None = None
-        self.unreported: UnreportedTime | None = None
+        self._reports = StoreReports(node)
+        #: Everything that depends on the kind of the store.
+        self.services = new_services(NodeAccess(node, config, self._reports, self._store_failed))
+        self.store = self.services.store
         #: Set if startup has emptied a diverged store.
         self._rebuild: Rebuild | None = None
 
         self.plan = plan
         #: The use of the share `runtime`. Later, it cannot be told apart from the use of the other shares.
         self._memory_at_start = resident_memory()
-        if isinstance(store, ShareOwner):
-            store.use_plan(plan)
+        if isinstance(self.store, ShareOwner):
+            self.store.use_plan(plan)
 
         #: Resolved when the store is ready and the engine is listening. Holds the error if the node stops first.
         self.serving: asyncio.Future[None] = node.home.create_future()
         self._store_is_ready = False
-        self._reports = StoreReports(node)
         self._queries: Queries | None = None
         #: The tasks that are cancelled when the node stops.
         self._background: list[asyncio.Task[None]] = []
 
     # ---- opening -----------------------------------------------------------------------------------------------------
 
-    async def open(self, directory: Path) -> dict[str, object]:
+    async def open(self, directory: Path, check_free: Callable[[Path], None]) -> dict[str, object]:
         """Prepares the store before the engine opens the directory. Returns the engine settings that result."""
-        settings: dict[str, object] = {}
-        if isinstance(self.store, ByteStore):
-            settings["store_code_id"] = store_code_id(self.store.original)
+        settings = await self.services.open(directory, check_free)
         if self.store.is_durable:
             settings["applied_index"] = await self._open_durable_store(directory)
-
-        if self.machine is not None:
-            self.checks = await ReleaseChecks.open(
-                self._node, self.machine, directory, self._config, self._store_failed
-            )
-        if self.checks is not None:
-            settings |= self.checks.settings()
         return settings
 
     async def _open_durable_store(self, directory: Path) -> int:
@@ -148,17 +127,7 @@ class StoreHost:
         node = self._node
         self._reports.node_opened()
         status = native.status()
-        if self.machine is not None:
-            last_index = max(status.held_index, status.snapshot_index)
-            host = ClassHost(node, native, self.machine, self.checks, self._reports, last_index)
-            if self.checks is not None:
-                self.checks.begin(status.held_index, status.snapshot_index, host.finder.findings)
-            self.machine.attach(host)
-            host.finder.check_source(self.machine.declared)
-
-        if self.machine is not None and any(self.machine.facts.timed.values()) and node.directory is not None:
-            self.contact = LeaderContact(node, self.machine, Path(node.directory))
-            self.unreported = self.contact.unreported
+        self.services.attach(native, status)
 
         applier = Applier(
             native,
@@ -167,12 +136,12 @@ class StoreHost:
             self._config.on_apply_error == "stop",
             node.bridge.waiters,
             held_index=status.held_index,
-            on_progress=node.progress.set if self.unreported is None else self._on_progress,
+            on_progress=self.services.on_progress,
             durations=node.measures.apply,
             spans=self._spans,
             tasks=node.tasks,
             set_notice=self._reports.set_notice,
-            tracebacks=TracebackLog(node.log, set_notice=self._note_exceptions),
+            tracebacks=TracebackLog(node.log, set_notice=self.services.note_exceptions),
         )
         applier.has_started = False
         node.applier = applier
@@ -188,20 +157,11 @@ class StoreHost:
         self._queries = queries_class(native, self.store.query, applier, node.log)
         return applier
 
-    def _note_exceptions(self, text: str) -> None:
-        """Any thread may call it. For a byte-level store, an exception is the usual answer to a malformed command."""
-        if self.machine is not None:
-            self._node.home.call_soon_threadsafe(self._reports.set_notice, "exceptions", text, False)
-
-    def _on_progress(self) -> None:
-        assert self.unreported is not None
-        self.unreported.notice_reports()
-        self._node.progress.set()
-
     def start_checks(self) -> None:
         """Starts the tasks that find out when the store has caught up, and when it is ready for the switch."""
         node = self._node
-        self._background.append(node.spawn("readiness", "the readiness check", watch_readiness(node, self.machine)))
+        readiness = watch_readiness(node, self.services.wait_for_state)
+        self._background.append(node.spawn("readiness", "the readiness check", readiness))
         if self.store.switch_version and node.directory is not None:
             checks = check_until_switch(self.store, Path(node.directory), node.native)
             self._background.append(node.spawn("switch_check", "the switch check", checks))
@@ -210,11 +170,7 @@ class StoreHost:
 
     async def begin_serving(self, applier: Applier) -> None:
         """Makes the store ready for its first request. The applier's task awaits this before it runs the applier."""
-        node = self._node
-        if isinstance(self.store, ByteStore) and not self.store.is_durable and node.directory is not None:
-            reset = partial(reset_if_reused, self.store, Path(node.directory), node.ended, node.log)
-            await applier.scheduler.wait_for(as_store(reset))
-
+        await self.services.before_serving(applier)
         self._store_is_ready = True
         self._report_serving(applier)
 
@@ -254,15 +210,9 @@ class StoreHost:
             applier.put(SnapshotRequest(record.token, record.index))
         elif record.kind == EVENT_RESTORE:
             applier.put(RestoreRequest(record.token, record.index))
-            if self.checks is not None:
-                self.checks.replay.note_restore(record.index)
+            self.services.note_restore(record.index)
         elif record.kind == EVENT_DIGEST:
             applier.put(DigestRequest(record.token, record.index, record.data))
-
-    @property
-    def awaits_replay_check(self) -> bool:
-        """Whether the state comes from a replay that no dry run has checked, and that may yet be refused (S47)."""
-        return self.checks is not None and self.checks.replay.may_refuse_state
 
     def shares(self) -> list[ShareStatus]:
         """Returns the shares of memory and disk that the engine does not know."""
@@ -286,12 +236,7 @@ class StoreHost:
         """Adds the store's fault, or advice, to the error that has stopped the node."""
         if self._rebuild is not None:
             error = self._rebuild.explain(error, fault)
-
-        has_no_state = self.machine is not None and not self.machine.has_begun
-        if not (has_no_state and isinstance(fault, WrongDirectory)):
-            error.__cause__ = fault
-        else:
-            add_development_advice(error, self._node.directory)  # its message already includes that of the fault
+        self.services.explain(error, fault)
         return error
 
     async def stop_queries(self, timeout: float) -> None:
@@ -308,8 +253,4 @@ class StoreHost:
 
         for task in self._background:
             task.cancel()
-        if self.machine is not None:
-            self.machine.detach()
-        await self.store.close()
-        if self.checks is not None:
-            await self.checks.close()
+        await self.services.close()

@@ -140,6 +140,11 @@ def test_a_layer_of_a_package_imports_only_from_below(package):
     assert not_below == []
 
 
+def test_a_machine_reaches_the_checks_only_through_its_host():
+    assert HEIGHT["_checks"] > HEIGHT["_replicated"]
+    assert [file for file in files_of("_replicated") for target in imports_of(file) if target[0] == "_checks"] == []
+
+
 def test_replicated_and_its_checks_have_no_import_circles():
     paths = [*files_of("_replicated"), *files_of("_checks")]
     files = {file.relative_to(PACKAGE).with_suffix("").parts: file for file in paths}
@@ -176,6 +181,47 @@ def test_the_entry_points_of_replicated_export_only_what_is_used():
     exported = {(file.stem, target[-1]) for file in files_of("_replicated/api") for target in imports_of(file)}
     used = {tuple(target[1:]) for _, target in imports_from_replicated() if target[:1] == ["api"]}
     assert exported == used
+
+
+def test_only_the_driver_imports_what_a_node_does_for_a_class():
+    users = [
+        file.relative_to(PACKAGE).as_posix()
+        for file in PACKAGE.rglob("*.py")
+        if not file.is_relative_to(PACKAGE / "_node/classes")
+        and any(target[:2] == ["_node", "classes"] for target in imports_of(file))
+    ]
+    assert users == ["_node/driver.py"]
+
+
+#: The modules and the names that tell the kinds of stores apart.
+KIND_MODULES = ("_apply.byte_store.", "_checks.", "_replicated.api.nodes.")
+KIND_IMPORTS = {"BYTE_STORE", "CLASS_PREFIX", "KIT_STORE", "SQL_STORE", "Replicated", "Timed"}
+KIND_ATTRIBUTES = {"is_sql", "machine", "_machine", "original"}
+
+
+def questions_about_the_kind(file):
+    """Yields the imports and the expressions with which a file could tell the kinds of stores apart."""
+    for target in imports_of(file):
+        name = ".".join(target)
+        if f"{name}.".startswith(KIND_MODULES) or target[-1] in KIND_IMPORTS:
+            yield name
+
+    for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.Attribute):
+            text = ast.unparse(node)
+            if node.attr in KIND_ATTRIBUTES or text.endswith("store.kind"):
+                yield text
+
+
+def test_only_the_driver_and_its_parts_know_the_kind_of_a_store():
+    questions = {
+        file.relative_to(PACKAGE).as_posix(): found
+        for file in files_of("_node")
+        if not file.is_relative_to(PACKAGE / "_node/classes") and (found := list(questions_about_the_kind(file)))
+    }
+    assert questions.pop("_node/driver.py")
+    assert questions.pop("_node/services.py")
+    assert questions == {}, "add a method to StoreServices or NodeCaller, and override it in raftify_ffi/_node/classes"
 
 
 def is_untyped_access(target):

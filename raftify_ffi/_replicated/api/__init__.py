@@ -1,4 +1,4 @@
-"""The entry points for other packages, which import only from these modules and from `formats.py`.
+"""The entry points for other packages. Except for `_checks/`, they import only these modules and `formats.py`.
 
 They are separate modules so that a process loads only the layers that it uses.
 """

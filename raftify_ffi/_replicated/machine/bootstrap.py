@@ -1,8 +1,8 @@
 """What a machine needs until it has its first state.
 
-The log begins with an initial state, which the first leader proposes (`_node/classes/initial_state.py`). The first one in the
-log wins, whichever node wrote it, and later ones are ignored. All nodes therefore start from the same result of
-`__init__`, whatever code each of them runs.
+The log begins with an initial state, which the first leader proposes (`_node/classes/initial_state.py`). The first
+one in the log wins, whichever node wrote it, and later ones are ignored. All nodes therefore start from the same result
+of `__init__`, whatever code each of them runs.
 """
 
 from __future__ import annotations

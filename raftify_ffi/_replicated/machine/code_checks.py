@@ -15,8 +15,8 @@ def command_name(kind: str, name: str) -> str:
 class CodeChecks:
     """Compares the application's code with other code that has applied the log.
 
-    This base class accepts any code. In `_node/classes/changed_code.py`, the methods that check raise `WrongDirectory` to stop
-    the node.
+    This base class accepts any code. In `_node/classes/changed_code.py`, the methods that check raise
+    `WrongDirectory` to stop the node.
     """
 
     #: Whether `check_cluster` must pass before the next entry is applied.

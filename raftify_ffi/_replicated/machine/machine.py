@@ -156,6 +156,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def detach(self) -> None:
         """Called when the node has stopped. The state stays readable."""
         self.node_host = MachineHost()
+        self._row_check = RowChecks()  # the host's checks report to the node
 
     def blank_copy(self) -> Machine:
         """Returns a machine of the same class that has no state, and repeats no warnings."""

@@ -28,7 +28,7 @@ class Cluster:
 
     async def start(self, raft_cluster: RaftClusters) -> None:
         self.raft = (await raft_cluster(SharedState, nodes=1, state_quota=QUOTA)).leader.raft
-        self.machine = self.raft._machine
+        self.machine = self.raft._driver.store
         self.shared = kit.on(self.raft).within(TIMEOUT)
         self.dicts, self.queues = self.shared.dict("d")._stored.part, self.shared.queue("q")._calls.part.within(TIMEOUT)
 

@@ -24,18 +24,20 @@ from support.running.processes import run_command
 NODE_MODULES = {
     "http.server",
     "raftify_ffi._apply.applier",
+    "raftify_ffi._checks",
     "raftify_ffi._model.config",
     "raftify_ffi._model.events",
     "raftify_ffi._monitor",
     "raftify_ffi._node",
     "raftify_ffi._replicated.digest",
     "raftify_ffi._replicated.machine",
-    "raftify_ffi._checks.releases",
     "raftify_ffi._replicated.size",
     "raftify_ffi._replicated.snapshot",
     "raftify_ffi.compat",
     "raftify_ffi.testing",
 }
+#: What only the node of a `Replicated` class needs.
+CLASS_MODULES = {"raftify_ffi._checks", "raftify_ffi._node.classes", "raftify_ffi._replicated.machine"}
 OPTIONAL_MODULES = {"cryptography", "pydantic", "raftify_ffi._sql", "rich", "sqlite3"}
 
 
@@ -86,6 +88,43 @@ def test_importing_the_clients_loads_no_node_and_inspects_no_class(tmp_path):
     program = "from raftify_ffi import connect_blocking; from raftify_ffi.kit import SharedState, connect_blocking, on"
     modules, methods = loaded_by(program, tmp_path)
     assert (modules & {*NODE_MODULES, *OPTIONAL_MODULES, "click"}, methods) == (set(), set())
+
+
+BYTE_STORE = """
+class Echo:
+    def apply(self, command): return command
+    def snapshot(self): return b""
+    def restore(self, data): pass
+
+store = Echo()
+"""
+SQL_STORE = "from raftify_ffi.kit import SqliteStore; store = SqliteStore('app.db')"
+CLASS_STORE = """
+from raftify_ffi import Replicated
+
+class Counter(Replicated):
+    total: int = 0
+
+store = Counter()
+"""
+
+
+@pytest.mark.parametrize(
+    ("store", "expected"),
+    [(BYTE_STORE, set()), (SQL_STORE, set()), (CLASS_STORE, CLASS_MODULES)],
+    ids=["bytes", "sql", "class"],
+)
+def test_only_the_node_of_a_class_loads_the_machine_and_the_checks(store, expected, tmp_path):
+    program = f"""{store}
+from raftify_ffi import Config, Raft, run  # `run` imports the monitoring port and the archiver
+
+with Raft.build_blocking(1, "127.0.0.1:0", store, config=Config(log_dir="data", request_timeout=120)) as raft:
+    raft.wait_for(ready=True)
+    raft.stale_read(type)
+    raft.snapshot()
+"""
+    modules, _ = loaded_by(program, tmp_path)
+    assert modules & CLASS_MODULES == expected
 
 
 def test_the_index_of_commands_matches_their_modules():

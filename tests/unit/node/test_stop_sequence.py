@@ -24,8 +24,8 @@ class PausedSnapshot:
 
     def __init__(self, raft: Raft[Counter]) -> None:
         self.begun, self.resume = asyncio.Event(), asyncio.Event()
-        self._snapshot = raft._machine.snapshot
-        raft._machine.snapshot = self._take
+        self._snapshot = raft._driver.store.snapshot
+        raft._driver.store.snapshot = self._take
 
     async def _take(self):
         self.begun.set()

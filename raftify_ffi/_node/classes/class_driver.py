@@ -1,0 +1,24 @@
+"""What a node uses for a `Replicated` class."""
+
+from __future__ import annotations
+
+from ..._model.config import Config
+from ..._replicated.api.classes import Replicated
+from ..._replicated.api.nodes import Machine
+from ..driver import StoreDriver
+from ..services import NodeAccess
+from .class_caller import ClassCaller
+from .class_services import ClassServices
+
+
+class ClassDriver(StoreDriver):
+    store: Machine
+
+    def __init__(self, original: Replicated) -> None:
+        super().__init__(original, Machine(original))
+
+    def new_caller(self, node_id: int, config: Config) -> ClassCaller:
+        return ClassCaller(node_id, config, self._original, self.store)
+
+    def new_services(self, access: NodeAccess) -> ClassServices:
+        return ClassServices(access, self.store)
