@@ -67,6 +67,10 @@ class LocalFault(Exception):
     """Raised by the library's own stores for a failure that is never the outcome of a command."""
 
 
+class Doubt(Exception):
+    """The library's own stores give this as the cause of a rejection that another node may not share."""
+
+
 class Kind(enum.Enum):
     #: Every node rejects the command.
     OUTCOME = enum.auto()
@@ -123,6 +127,9 @@ def classify(error: BaseException) -> Classification:
                 return Classification(FAULT, host.remedy)
             if result.kind is OUTCOME:
                 result = Classification(DOUBTFUL)
+
+        if isinstance(one, Doubt) and result.kind is OUTCOME:
+            result = Classification(DOUBTFUL)
 
         is_system_error = position is _Position.RAISED and _says_the_system(one)
         if is_system_error or (position in _VISIBLE and _no_command_does_that(one)):

@@ -62,6 +62,9 @@ KEPT_ROWS_FORMAT: Final = 7
 ASSIGNED_TABLE_FORMAT: Final = 7
 #: A command accepts a dataclass that has both slots and a `__dict__`. Only classes with such an argument request this.
 MIXED_SLOTS_FORMAT: Final = 8
+#: Every leader prices the pydantic models of a call, so a node that cannot decode them stops instead of rejecting it. Only
+#: classes with a command that takes a collection of models request this.
+PRICED_MODELS_FORMAT: Final = 9
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

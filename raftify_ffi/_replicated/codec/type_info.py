@@ -63,6 +63,12 @@ def has_models(info: seen.Type) -> bool:
     return any(isinstance(one, ModelType) for one in all_types(info))
 
 
+def repeats(info: seen.Type, category: type[seen.Type]) -> bool:
+    """Returns whether a value can contain any number of values of this category."""
+    collections = (one for one in all_types(info) if isinstance(one, (seen.CollectionType, seen.DictType)))
+    return any(isinstance(inner, category) for one in collections for inner in all_types(one))
+
+
 class _ModelExpansion:
     """Inspects one annotation. msgspec sees a placeholder for each model, or else a class that it does not know."""
 

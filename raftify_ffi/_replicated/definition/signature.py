@@ -21,6 +21,7 @@ from ..codec.additions import Addition, Default, NotDefault, added, fill, split_
 from ..codec.annotations import Kind, OlderKinds, analyze_type
 from ..codec.coders import decoder, encoder
 from ..codec.result_encoder import ResultEncoder
+from ..codec.type_info import ModelType, repeats
 from ..codec.values import Codec
 from ..context import RUNNING
 from .arguments import ArgumentCodec
@@ -34,6 +35,14 @@ _SUPPORTED_PARAMETER_KINDS: Final = (
     _Parameter.POSITIONAL_OR_KEYWORD,
     _Parameter.KEYWORD_ONLY,
 )
+
+
+class ArgumentsOutOfMemory(MemoryError):
+    """The arguments of a command could not be decoded, so it has not run. The original error is its cause."""
+
+    def __init__(self, signature: Signature) -> None:
+        super().__init__()
+        self.signature = signature
 
 
 @dataclasses.dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -132,6 +141,11 @@ class Signature:
     def text(self) -> str:
         """The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter."""
         return f"({', '.join(sorted(self._typed_names()))}) -> {self.result_kind.text}"
+
+    @property
+    def repeats_models(self) -> bool:
+        """Whether a call can have any number of pydantic models."""
+        return any(kind.models and repeats(kind.info, ModelType) for kind in self.declared.kinds.values())
 
     @property
     def _shown(self) -> str:
@@ -253,6 +267,10 @@ class Signature:
             arguments = self._arguments.read(data, state)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise wrong_call(f"{self._shown}: {error}") from None
+        except MemoryError as error:
+            if RUNNING.asks:
+                raise
+            raise ArgumentsOutOfMemory(self) from error
         if named := self._arguments.keyword_only:
             split = len(arguments) - len(named)
             value = self.function(state, *arguments[:split], **dict(zip(named, arguments[split:])))

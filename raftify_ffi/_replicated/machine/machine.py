@@ -53,6 +53,7 @@ from .dispatch import Dispatcher
 from .host import MachineHost
 from .inactive_fields import Drafts, guard_fields
 from .mistake_checks import RowChecks
+from .out_of_memory import raise_out_of_memory
 from .queries import answer_query
 from .row_defaults import row_defaults, use_row_defaults
 from .verdicts import frees_space, judge
@@ -303,7 +304,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 else:
                     answer = transactions.run(signature.where, state, signature.run, arguments)
             except BaseException as error:
-                self._command_raised(signature, error)
+                self._command_raised(signature, arguments, error)
                 raise
             finally:
                 moment._entry = None
@@ -330,7 +331,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
             self.node_host.code_checks.check_replay(name, index)
             self.node_host.replay_checks.note_replayed(index)
 
-    def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
+    def _command_raised(
+        self, signature: Signature | PartMethod, arguments: bytes | memoryview | msgspec.Raw, error: BaseException
+    ) -> None:
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
         self._remove_undeclared()
         if self._row_check.log.uses:
@@ -341,7 +344,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
             if self._moment._changed is not None:
                 self.watched.ran(signature)
         if isinstance(error, MemoryError) and has_memory():
-            raise ValueError(f"{signature.where} needs more memory than this node has") from None
+            own_signature = signature.signature if isinstance(signature, PartMethod) else signature
+            raise_out_of_memory(error, own_signature, arguments, self.interface.format)
 
     def _raise_format(self, format: int) -> None:
         if format > self._moment._format and self.has_begun:

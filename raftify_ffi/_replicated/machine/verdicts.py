@@ -22,18 +22,23 @@ from ..._capacity.plan import result_for_quota
 from ..._errors import QuotaExceeded, Refused
 from ..._model.call_format import EncodedCall, read_call, split_headroom
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
+from ..._util.allocator import reserve
 from ..definition.arguments import MAX_COMMAND_ITEMS
 from ..definition.layout import Part
 from ..definition.methods import Command
 from ..definition.part_paths import ResolvedPath
 from ..definition.replicated import signature_of
-from ..definition.signature import wrong_call
+from ..definition.signature import Signature, wrong_call
 from ..formats import HEADROOM_FORMAT
 from ..size.arguments import MAX_RECORD_EXPANSION, decoding_memory, repeats_records
 from .view import MachineView
 
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100
+#: If the process cannot get this multiple of a call's estimate, the leader decodes the call before it accepts it.
+_MAX_ESTIMATE_ERROR: Final = 16
+#: How many more copies of an entry a node holds while it applies it than while it judges it.
+_APPLIED_COPIES: Final = 2
 
 
 def judge(machine: MachineView, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
@@ -162,7 +167,43 @@ def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pendin
         if own <= max_memory:
             growth = _declared_growth(machine, steps, command, call, pending)
     work.admit_command(what, max(own, growth), max(needed, growth), quota, state_size)
+
+    if (
+        command is None
+        and signature is not None
+        and not _can_map(max(own * _MAX_ESTIMATE_ERROR, len(entry) * MAX_EXPANSION))
+    ):
+        name = f"{steps[-1][0].name}.{call.name}" if steps else call.name
+        _try_decoding(machine, machine.versions.for_callers(name, signature, call.version), call)
     return growth
+
+
+def _can_map(size: int) -> bool:
+    try:
+        reserve(size).close()
+    except MemoryError:
+        return False
+    return True
+
+
+def _try_decoding(machine: MachineView, signature: Signature, call: EncodedCall) -> None:
+    """Raises `Refused` if this node runs out of memory while it decodes the arguments. The estimate is too low for some
+    types, and a logged call would then stop every node of this size (`out_of_memory.py`).
+    """
+    try:
+        with reserve(_APPLIED_COPIES * len(call.arguments)):
+            signature.test(lambda *arguments, **named: True, machine.state, call.arguments)
+    except MemoryError:
+        pass  # the refusal must not keep the decoded values alive as its context
+    except Exception:
+        return  # applying it gives the caller the same error
+    else:
+        return
+
+    raise Refused(
+        f"{_describe(call)} needs more memory than this node has; split it into several calls, or give the nodes more memory",
+        code="raftify.too_large",
+    )
 
 
 def _small_growth(machine: MachineView, entry: bytes, pending: int) -> int:

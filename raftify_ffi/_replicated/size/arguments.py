@@ -18,7 +18,7 @@ from ..._capacity.object_sizes import CONTAINER_BYTES, FORMATS, FORMATS_WITH_SET
 from ..._util.models import UNSET_KEY
 from ..codec.additions import steps_to_fields
 from ..codec.records import class_of
-from ..codec.type_info import ModelType, all_types, bare
+from ..codec.type_info import ModelType, all_types, bare, repeats
 from ..definition.signature import Signature
 
 #: The most memory that one encoded byte can need: a record without fields.
@@ -55,8 +55,7 @@ class _Layout:
 @functools.lru_cache(maxsize=1024)
 def repeats_records(signature: Signature) -> bool:
     """Returns whether a call can have any number of models or dataclasses."""
-    types = (one for kind in signature.kinds.values() for one in all_types(kind.info))
-    return any(isinstance(one, (seen.CollectionType, seen.DictType)) and _has_records(one) for one in types)
+    return any(repeats(kind.info, seen.DataclassType) for kind in signature.kinds.values())
 
 
 def decoding_memory(signature: Signature, arguments: bytes | msgspec.Raw, has_sets: bool) -> int:

@@ -19,6 +19,7 @@ from ..formats import (
     INACTIVE_ROW_FIELD_FORMAT,
     MIXED_SLOTS_FORMAT,
     NO_FORMAT,
+    PRICED_MODELS_FORMAT,
     TOUCHED_FIELDS_FORMAT,
 )
 from ..table.typed import Table
@@ -85,6 +86,8 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
     arguments = [kind for command in layout.commands.values() for kind in command.kinds.values()]
     if any(mixes_slots_and_dict(record) for kind in arguments for _, record in kind.classes):
         yield MIXED_SLOTS_FORMAT
+    if any(command.repeats_models for command in layout.commands.values()):
+        yield PRICED_MODELS_FORMAT
     for part in layout.parts.values():
         if part.key is not None and part.layout.class_defaults(part.cls):
             yield CLASS_DEFAULT_FORMAT

@@ -36,6 +36,7 @@ OPTIONAL = (
     "HEADROOM_FORMAT",
     "INACTIVE_ROW_FIELD_FORMAT",
     "MIXED_SLOTS_FORMAT",
+    "PRICED_MODELS_FORMAT",
     "STRICT_DURATION_FORMAT",
 )
 PACKAGE = Path(raftify_ffi.__file__).parent

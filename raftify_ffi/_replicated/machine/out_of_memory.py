@@ -1,0 +1,64 @@
+"""Decides what it means that a command has run out of memory (S17, divergence).
+
+A rejection must not depend on a node's memory. But a fault stops every node, and again at each start, if all of them lack
+the memory. So it is a fault only where the leader has made sure that the call is affordable (`verdicts.py`):
+
+- Decoding the arguments is a fault of the node.
+- The application's own code rejects the command, because a caller can make it allocate any amount.
+- So can the library's work for it, such as decoding rows and encoding the result. The other voters must confirm that
+  rejection.
+"""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from typing import Final, NoReturn
+
+import msgspec
+from msgspec import msgpack
+
+from ..._apply.faults import Doubt
+from ..definition.signature import ArgumentsOutOfMemory, Signature
+from ..formats import PRICED_MODELS_FORMAT
+
+_LIBRARY_PACKAGE: Final = __name__.partition(".")[0]
+#: Both the library and the application call these, so their frames do not tell whose work has failed.
+_SHARED_PACKAGES: Final = sys.stdlib_module_names | {"msgspec", "pydantic"}
+
+
+def raise_out_of_memory(
+    error: MemoryError, signature: Signature, arguments: bytes | memoryview | msgspec.Raw, format: int
+) -> NoReturn:
+    """Raises the fault or the rejection, on a node that has memory again. The text of a rejection must not change."""
+    is_decoding = isinstance(error, ArgumentsOutOfMemory) and error.signature is signature
+    is_in_library = _is_raised_in_library(error.__cause__ if is_decoding else error)
+    is_priced = format >= PRICED_MODELS_FORMAT or not signature.repeats_models
+
+    if is_decoding and is_in_library and is_priced and _is_well_formed(arguments):
+        raise MemoryError(
+            f"the node has run out of memory while decoding the {len(arguments):,} bytes of a call to {signature.where}, "
+            "and needs more"
+        ) from error
+
+    doubt = Doubt("another node may have more memory") if is_decoding or is_in_library else None
+    raise ValueError(f"{signature.where} needs more memory than this node has") from doubt
+
+
+def _is_raised_in_library(error: BaseException | None) -> bool:
+    """Returns False for the application's code, which includes a `__post_init__` that the library has called."""
+    frames = [frame for frame, _ in traceback.walk_tb(error and error.__traceback__)]
+    for frame in reversed(frames):
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if package not in _SHARED_PACKAGES:
+            return package == _LIBRARY_PACKAGE
+    return True  # there was no memory for a traceback
+
+
+def _is_well_formed(arguments: bytes | memoryview | msgspec.Raw) -> bool:
+    """The leader cannot price a call whose lists claim more items than they have, but the decoder allocates for them."""
+    try:
+        msgpack.decode(arguments, type=msgspec.Raw)
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return False
+    return True
