@@ -62,6 +62,8 @@ def rehearse(
     changes = None
     if old is not None:
         changes = review(new.described, old.described, accept_code, found.version if found else 0)
+    for warning in changes.warnings if changes is not None else ():
+        click.echo(_render.printable(f"warning: {warning}"), err=True)
     if changes is not None and not _render.wants_json(output):
         _print_changes(changes)
 

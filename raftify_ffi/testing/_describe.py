@@ -36,6 +36,8 @@ class Described(msgspec.Struct):
     obstacles: dict[int, str] = {}
     #: What a node would log about the calls in the class's source.
     warnings: list[str] = []
+    #: The queries that may need `since=`, by the active version.
+    query_warnings: dict[int, list[str]] = {}
 
 
 async def describe(factory: Callable[[], Any], request: Describe) -> Described:
@@ -53,7 +55,9 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     release = release_of(machine.declared, code, source)
     os.environ["PYTHONHASHSEED"] = request.hash_seed
     alone.finder.check_source(machine.declared)
-    return Described(versions, file, files, release, dict(machine.facts.obstacles), alone.warnings())
+    return Described(
+        versions, file, files, release, dict(machine.facts.obstacles), alone.warnings(), machine.query_warnings()
+    )
 
 
 def _application_files(package: str) -> dict[str, str]:

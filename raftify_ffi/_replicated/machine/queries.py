@@ -35,6 +35,9 @@ def _run_query(
     ended: Callable[[], None] | None,
 ) -> bytes:
     """Runs a query, and calls `ended` once it no longer needs the state."""
+    if (unfilled := machine.unfilled) is not None:
+        signature = unfilled.checked(signature)
+
     RUNNING.asks = True
     RUNNING.reservation = reservation = Reservation(machine.work, ended is not None)
     try:

@@ -14,6 +14,7 @@ from ..size.estimate import StateSize
 from ..versions.history import Versions
 from .activation import Activation
 from .host import MachineHost
+from .unfilled_fields import UnfilledFields
 
 
 class MachineView(Protocol):
@@ -27,6 +28,7 @@ class MachineView(Protocol):
 
     state: Replicated
     has_begun: bool
+    unfilled: UnfilledFields | None
     part_methods: Recent
 
     size: StateSize

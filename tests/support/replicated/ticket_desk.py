@@ -1,0 +1,96 @@
+"""Two releases of a class. The second adds indexes, which its activation fills in."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from raftify_ffi import Replicated, Since, Table, command, on_activation, query
+
+
+class OldArchive(Replicated, name="Archive"):
+    closed: tuple[int, ...] = (7,)
+
+
+class OldDesk(Replicated, name="Desk"):
+    owners: Table[int, str]
+    archive: OldArchive
+
+    def __init__(self) -> None:
+        self.owners = Table()
+        self.archive = OldArchive()
+
+    @command
+    def add(self, number: int, owner: str) -> None:
+        self.owners[number] = owner
+
+
+class Archive(Replicated):
+    closed: tuple[int, ...] = (7,)
+    total: Annotated[int, Since(2)] = 0
+
+    @on_activation(2)
+    def add_up(self) -> None:
+        self.total = len(self.closed)
+
+    @query
+    def count(self) -> int:
+        return self.total
+
+
+def numbers_of(desk: Desk, owner: str) -> list[int]:
+    return [number for (_, number), _ in desk.by_owner.scan(prefix=(owner,))]
+
+
+class Desk(Replicated, version=2):
+    owners: Table[int, str]
+    archive: Archive
+    by_owner: Annotated[Table[tuple[str, int], None], Since(2)]
+    limit: Annotated[int, Since(2)] = 10
+
+    def __init__(self) -> None:
+        self.owners = Table()
+        self.archive = Archive()
+        self.by_owner = Table()
+
+    @command(changed=2)
+    def add(self, number: int, owner: str) -> None:
+        self.owners[number] = owner
+        self.by_owner[owner, number] = None
+
+    @on_activation(2)
+    def fill_index(self) -> None:
+        for number, owner in self.owners.items():
+            self.by_owner[owner, number] = None
+
+    @query
+    def direct(self, owner: str) -> list[int]:
+        return [number for (_, number), _ in self.by_owner.scan(prefix=(owner,))]
+
+    @query
+    def through_helper(self, owner: str) -> list[int]:
+        return [number for number in numbers_of(self, owner) if number in self.owners]
+
+    @query
+    def raising(self, owner: str) -> list[int]:
+        return [numbers_of(self, owner)[0]]
+
+    @query
+    def archived(self) -> int:
+        return self.archive.count()
+
+    @query
+    def with_fallback(self, owner: str) -> list[int]:
+        return numbers_of(self, owner) or [number for number, one in self.owners.items() if one == owner]
+
+    @query
+    def versioned(self, owner: str) -> list[int] | None:
+        numbers = numbers_of(self, owner)
+        return numbers if self.raft.version >= 2 else None
+
+    @query(since=2)
+    def marked(self, owner: str) -> list[int]:
+        return numbers_of(self, owner)
+
+    @query
+    def current_limit(self) -> int:
+        return self.limit
