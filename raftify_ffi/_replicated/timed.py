@@ -27,7 +27,7 @@ from .definition.interface import ALARM_HANDLER, Interface
 from .definition.methods import command
 from .definition.replicated import Replicated, versions_of
 from .definition.transactions import transactions_of
-from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT
+from .formats import ALARM_DURATION_FORMAT, NAN_ALARM_FORMAT, STRICT_DURATION_FORMAT
 from .restored import lost_in
 from .table.byte_table import ByteTable
 from .table.keys import decode_float, decode_text, encode_float, encode_text
@@ -87,8 +87,17 @@ class Alarms(Replicated):
 
     def set(self, name: str, seconds: Duration) -> None:
         """Sets an alarm to fire once after `seconds`. Replaces any alarm of the same name."""
+        self._reject_nan(name, seconds)
+        self._set(name, seconds)
+
+    def _reject_nan(self, name: str, seconds: Duration) -> None:
+        if self.raft._format >= NAN_ALARM_FORMAT and seconds != seconds:
+            raise ValueError(f"nan is not a valid duration for the alarm {name!r}; use {DURATION_FORMS}")
+
+    def _set(self, name: str, seconds: Duration) -> None:
+        """Takes nan as no delay. The kit uses this after it has changed its state, so that nothing is left without expiry."""
         if RUNNING.changes is not None:
-            _postpone(self.set, name, self._seconds(seconds))
+            _postpone(self._set, name, self._seconds(seconds))
             return
 
         if type(seconds) is not float:
@@ -127,8 +136,12 @@ class Alarms(Replicated):
         for a handler that checks the time and sets the alarm again if necessary, such as for a date or a fixed
         interval.
         """
+        self._reject_nan(name, seconds)
+        self._set_early(name, seconds)
+
+    def _set_early(self, name: str, seconds: Duration) -> None:
         if RUNNING.changes is not None:
-            _postpone(self.set_early, name, self._seconds(seconds))
+            _postpone(self._set_early, name, self._seconds(seconds))
             return
 
         self.cancel(name)

@@ -7,7 +7,7 @@ from itertools import pairwise
 from typing import Any
 
 from ..codec.records import mixes_slots_and_dict
-from ..definition.interface import Interface
+from ..definition.interface import ALARM_HANDLER, Interface
 from ..definition.layout import Layout
 from ..definition.replicated import layout_of, versions_of
 from ..definition.upgrades import has_upgrade
@@ -18,6 +18,7 @@ from ..formats import (
     EXTRA_TYPES_UPGRADE_FORMAT,
     INACTIVE_ROW_FIELD_FORMAT,
     MIXED_SLOTS_FORMAT,
+    NAN_ALARM_FORMAT,
     NO_FORMAT,
     PRICED_MODELS_FORMAT,
     TOUCHED_FIELDS_FORMAT,
@@ -76,6 +77,12 @@ def _may_build_zones(old: Interface, new: Interface) -> bool:
     return old.cls is not new.cls and any(field.kind.times for field in new.fields.values())
 
 
+def _handles_own_alarms(cls: type[Any]) -> bool:
+    """Returns whether the application overrides the `on_alarm` of `Timed`, or of a part of the kit."""
+    are_ours = [base.__module__.startswith("raftify_ffi.") for base in cls.__mro__ if ALARM_HANDLER in vars(base)]
+    return any(are_ours) and not all(are_ours)
+
+
 def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
     yield from (vars(base).get("__raftify_format__", 1) for base in cls.__mro__)
     yield from (added.format for added in layout.added.values())
@@ -88,6 +95,8 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
         yield MIXED_SLOTS_FORMAT
     if any(command.repeats_models for command in layout.commands.values()):
         yield PRICED_MODELS_FORMAT
+    if _handles_own_alarms(cls):
+        yield NAN_ALARM_FORMAT
     for part in layout.parts.values():
         if part.key is not None and part.layout.class_defaults(part.cls):
             yield CLASS_DEFAULT_FORMAT

@@ -214,7 +214,7 @@ class Caches(Replicated):
                 write(name, dict.fromkeys(keys), {})
                 self.evicted["max_size"] += len(keys)
             if self.has_work(name) and (alarm := CACHE_ALARM_PREFIX + name) not in alarms.fresh:
-                alarms.set(alarm, 0.0)
+                alarms._set(alarm, 0.0)
 
     def has_work(self, name: str) -> bool:
         """Returns whether a cache has yet to be indexed, or exceeds its limit."""

@@ -402,7 +402,7 @@ class Dicts(Timed):
                 if ttl is not None:
                     items.add_ttl(name, key, ttl)
                 elif data is not None and key in ttls:
-                    alarms.set(pair(name, key), ttls[key])
+                    alarms._set(pair(name, key), ttls[key])
                 recorder.append(Change(name, key, data, change_version))
         except BaseException:
             self._save_history(recorder, has_totals=format >= PARTIAL_WRITE_FORMAT)

@@ -221,7 +221,7 @@ class Leases(Timed):
             raise Refused(message_in(self.raft._format, text, owner=owner, name=claim.name))
         token = self.claims[owner].token
         if token or wait:
-            self.alarms.set(owner, ttl)
+            self.alarms._set(owner, ttl)
         else:
             self._leave(owner)
         return token
@@ -239,7 +239,7 @@ class Leases(Timed):
         """Restarts the TTL of these claims. Returns the owners that no longer have a claim."""
         for owner in owners:
             if (claim := self.claims.get(owner)) is not None:
-                self.alarms.set(owner, claim.ttl)
+                self.alarms._set(owner, claim.ttl)
         return [owner for owner in owners if owner not in self.claims]
 
     @costs()

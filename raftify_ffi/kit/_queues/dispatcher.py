@@ -74,7 +74,7 @@ class Dispatcher(JobStore):
         if lease is not None and _may_be_leased_directly(job):
             job.taken, job.token = job.taken + 1, self.raft.index
             self.alarms.cancel(LISTENER_ALARM_PREFIX + worker)
-            self.alarms.set(job_alarm(queue, job.number), lease)
+            self.alarms._set(job_alarm(queue, job.number), lease)
         self._insert_job(queue, job, TAKEN)
 
     def _next(self, queue: str) -> Record | None:
@@ -104,7 +104,7 @@ class Dispatcher(JobStore):
                 self._extract_job(queue, job)
             job.taken, job.worker, job.token = job.taken + 1, worker, self.raft.index
             self._insert_job(queue, job, TAKEN)
-        self.alarms.set(job_alarm(queue, job.number), lease)
+        self.alarms._set(job_alarm(queue, job.number), lease)
         return Taken(job.number, job.data, job.token, job.taken)
 
     def _retry(self, queue: str, job: Record, reason: str, delay: float = 0.0, *, first: bool = False) -> None:

@@ -163,7 +163,7 @@ class JobStore(Timers):
         if moment._format < JOB_TABLE_FORMAT:
             LinkedJobs(self).insert(queue, job, first=first)
             if delay:
-                self.alarms.set(job_alarm(queue, job.number), delay)
+                self.alarms._set(job_alarm(queue, job.number), delay)
             return
         if delay:
             job.due = self._add_deadline(DUE, queue, job.number, delay)
@@ -172,7 +172,7 @@ class JobStore(Timers):
     def _insert_dated_job(self, queue: str, job: Record, date: float) -> None:
         job.due = self._job_deadlines.add_date(queue, job.number, date)
         self._insert_job(queue, job, DELAYED)
-        self.alarms.set_early(_DATE_ALARM, self._next_date_check())
+        self.alarms._set_early(_DATE_ALARM, self._next_date_check())
 
     def _extract_job(self, queue: str, job: Record) -> None:
         if job.due:
@@ -245,7 +245,7 @@ class JobStore(Timers):
 
     def _request_report(self) -> None:
         self._unreported_index = self.raft.index
-        self.alarms.set(_START_ALARM, 0.0)
+        self.alarms._set(_START_ALARM, 0.0)
 
     def _start_deadlines(self, limit: int) -> None:
         """Starts pending deadlines, and updates their jobs. No job may be extracted at this point."""
@@ -262,19 +262,19 @@ class JobStore(Timers):
         # Setting an alarm that waits for the next report again would make it wait for a later one.
         if left is not None and _DEADLINE_ALARM not in self.alarms.fresh:
             if left > 0:
-                self.alarms.set_early(_DEADLINE_ALARM, left)
+                self.alarms._set_early(_DEADLINE_ALARM, left)
             else:
-                self.alarms.set(_DEADLINE_ALARM, 0.0)
+                self.alarms._set(_DEADLINE_ALARM, 0.0)
 
     def _pass_dates(self) -> None:
         for _ in range(JOBS_PER_ALARM):
             if (first := self._job_deadlines.first_date()) is None:
                 return
             if first[0] > self.raft.now:
-                self.alarms.set_early(_DATE_ALARM, self._next_date_check())
+                self.alarms._set_early(_DATE_ALARM, self._next_date_check())
                 return
             self._on_deadline(first[1])
-        self.alarms.set(_DATE_ALARM, 0.0)
+        self.alarms._set(_DATE_ALARM, 0.0)
 
     def _next_date_check(self) -> float:
         """Returns at least a millisecond, because a shorter alarm might fire again in the same command."""
@@ -291,7 +291,7 @@ class JobStore(Timers):
             and _MIGRATION_ALARM not in alarms.fresh
             and _MIGRATION_ALARM not in alarms.times
         ):
-            alarms.set(_MIGRATION_ALARM, 0.0)
+            alarms._set(_MIGRATION_ALARM, 0.0)
 
     def _migrate_jobs(self) -> None:
         """Moves a batch of jobs into the table. They keep their alarms. Each line is moved from its end, so that the

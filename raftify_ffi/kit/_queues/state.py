@@ -281,7 +281,7 @@ class Queues(Dispatcher):
             return self._lease_job(queue, job, worker, lease)
         if wait and self._head_job(queue) is None:
             self._join_idle(queue, worker)
-            self.alarms.set(_WORKER_ALARM_PREFIX + pair(queue, worker), wait)
+            self.alarms._set(_WORKER_ALARM_PREFIX + pair(queue, worker), wait)
         else:
             self._leave_idle(queue, worker)
         return None
@@ -340,7 +340,7 @@ class Queues(Dispatcher):
             if direct and lease <= wait:  # otherwise a dead worker would delay the job for longer
                 self._direct_leases[first] = lease
             self.raft._changes("listener", first)
-            self.alarms.set(LISTENER_ALARM_PREFIX + first, wait)
+            self.alarms._set(LISTENER_ALARM_PREFIX + first, wait)
         return Batch(deliveries, self.raft.index)
 
     @costs(step_bytes=_JOB_STEP_BYTES)
@@ -375,7 +375,7 @@ class Queues(Dispatcher):
         """Restarts the lease. Like the commands below, it returns False if the lease has expired."""
         if self._held_job(queue, number, token) is None:
             return False
-        self.alarms.set(job_alarm(queue, number), lease)
+        self.alarms._set(job_alarm(queue, number), lease)
         return True
 
     @added_in(2)
@@ -506,15 +506,15 @@ class Queues(Dispatcher):
         if ttl is None:
             self.alarms.cancel(_QUEUE_ALARM_PREFIX + queue)
         else:
-            self.alarms.set(_QUEUE_ALARM_PREFIX + queue, ttl)
+            self.alarms._set(_QUEUE_ALARM_PREFIX + queue, ttl)
 
     def _on_queue_expired(self, queue: str) -> None:
         if queue not in self.priorities:
             return
         if any(job.token for job in self._scan_jobs(queue, TAKEN, 0)):
-            self.alarms.set(_QUEUE_ALARM_PREFIX + queue, _QUEUE_RECHECK_S)
+            self.alarms._set(_QUEUE_ALARM_PREFIX + queue, _QUEUE_RECHECK_S)
         elif self.delete(queue):
-            self.alarms.set(_QUEUE_ALARM_PREFIX + queue, 0.0)
+            self.alarms._set(_QUEUE_ALARM_PREFIX + queue, 0.0)
 
     def _numbers_of_jobs(self, queue: str, state: int, limit: int) -> list[int]:
         """Returns some jobs in a state. Those from library format 1 come first, and then the others by number."""

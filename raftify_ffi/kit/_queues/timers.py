@@ -265,7 +265,7 @@ class Timers(Timed):
         if options != _DEFAULT_OPTIONS:
             self._timer_options[name] = options
         if timer.seconds:
-            self.alarms.set(_PERIODIC_ALARM_PREFIX + name, timer.seconds)
+            self.alarms._set(_PERIODIC_ALARM_PREFIX + name, timer.seconds)
         else:
             self._wait_for(name, timer.next)
         return True
@@ -347,7 +347,7 @@ class Timers(Timed):
     def _look_again(self) -> None:
         """Sets the alarm for the next date."""
         if self.dates:
-            self.alarms.set_early(_DATES_ALARM, min(_RECHECK_INTERVAL_S, self.dates[0][0] - self.raft.now))
+            self.alarms._set_early(_DATES_ALARM, min(_RECHECK_INTERVAL_S, self.dates[0][0] - self.raft.now))
 
     def on_alarm(self, name: str) -> None:
         if name == _DATES_ALARM:
@@ -385,7 +385,7 @@ class Timers(Timed):
         late = max(0.0, passed - timer.next) % interval if timer.next else 0.0
         after = passed - late + interval
         self.timers[name] = timer._replace(next=after, job=self._fire_timer(name, timer))
-        self.alarms.set_early(_PERIODIC_ALARM_PREFIX + name, after - passed)
+        self.alarms._set_early(_PERIODIC_ALARM_PREFIX + name, after - passed)
 
     def _fire_timer(self, name: str, timer: Timer) -> int:
         """Returns the number of the timer's last job."""

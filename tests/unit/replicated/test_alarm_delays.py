@@ -1,0 +1,81 @@
+"""Alarms whose delay is not a positive, finite number."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from raftify_ffi import Replicated, Timed, command, kit
+from raftify_ffi._replicated.formats import NAN_ALARM_FORMAT
+from raftify_ffi._replicated.versions.requested_format import requested_format
+from support.kit.clock import later
+from support.replicated.replica import Replica
+
+
+class Bell(Timed):
+    rings: int = 0
+
+    @command
+    def arm(self, seconds: float, is_early: bool) -> None:
+        set_alarm = self.alarms.set_early if is_early else self.alarms.set
+        set_alarm("bell", seconds)
+
+    def on_alarm(self, name: str) -> None:
+        self.rings += 1
+
+
+class AtomicBell(Bell, atomic=True):
+    pass
+
+
+class Tower(Replicated):
+    bell: Bell
+
+    def __init__(self) -> None:
+        self.bell = Bell()
+
+
+@pytest.mark.parametrize("cls", [Bell, AtomicBell])
+@pytest.mark.parametrize("is_early", [False, True])
+def test_nan_is_rejected_and_the_previous_alarm_stays(cls: type[Bell], is_early: bool) -> None:
+    bell = cls()
+    bell.arm(5.0, False)
+    with pytest.raises(ValueError, match="nan is not a valid duration for the alarm 'bell'; use a number of seconds"):
+        bell.arm(math.nan, is_early)
+
+    later(bell, 4)
+    assert bell.rings == 0
+    later(bell, 1)
+    assert bell.rings == 1
+
+
+@pytest.mark.parametrize("cls", [Bell, AtomicBell])
+@pytest.mark.parametrize("is_early", [False, True])
+def test_an_older_entry_with_nan_still_sets_its_alarm(cls: type[Bell], is_early: bool) -> None:
+    replica = Replica(cls, format=NAN_ALARM_FORMAT - 1)
+    replica.call(cls.arm, math.nan, is_early)
+    replica.state.alarms.pass_time(1, 0.0, replica.machine.index)
+    assert replica.state.alarms.ringing() == "bell"
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+@pytest.mark.parametrize(("seconds", "is_due"), [(-math.inf, True), (-5.0, True), (-0.0, True), (math.inf, False)])
+async def test_a_negative_delay_is_due_and_an_infinite_one_never_is(
+    seconds: float, is_due: bool, is_early: bool
+) -> None:
+    replica = Replica(Bell, format=NAN_ALARM_FORMAT)
+    replica.call(Bell.arm, seconds, is_early)
+    await replica.restart()
+
+    replica.state.alarms.pass_time(0, 0.0, replica.machine.index)
+    await replica.restart()
+    assert replica.state.alarms.ringing() == ("bell" if is_due else None)
+
+
+def test_only_a_class_that_handles_its_own_alarms_requests_the_format() -> None:
+    class Extended(kit.SharedState):
+        pass
+
+    assert requested_format(Bell) == requested_format(Tower) == NAN_ALARM_FORMAT
+    assert requested_format(Extended) == requested_format(kit.SharedState) < NAN_ALARM_FORMAT
