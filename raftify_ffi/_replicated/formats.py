@@ -72,7 +72,7 @@ PRICED_MODELS_FORMAT: Final = 9
 ALARM_DURATION_FORMAT: Final = 2
 #: Such a string is invalid if a number in it has no clear unit, as in "1h 30".
 STRICT_DURATION_FORMAT: Final = 3
-#: An alarm rejects nan instead of firing at once. Only classes with an `on_alarm` of the application request this.
+#: An alarm rejects nan instead of firing immediately. Only classes with their own `on_alarm` request this.
 NAN_ALARM_FORMAT: Final = 9
 #: A new leader reports the time immediately.
 EARLY_TIME_REPORT_FORMAT: Final = 2

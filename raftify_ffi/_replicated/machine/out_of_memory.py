@@ -32,7 +32,8 @@ def raise_out_of_memory(
 ) -> NoReturn:
     """Raises the fault or the rejection, on a node that has memory again. The text of a rejection must not change."""
     is_decoding = isinstance(error, ArgumentsOutOfMemory) and error.signature is signature
-    is_in_library = _is_raised_in_library(error.__cause__ if is_decoding else error)
+    original = error.__cause__ if is_decoding else None
+    is_in_library = _is_raised_in_library(original or error)
     is_priced = format >= PRICED_MODELS_FORMAT or not signature.repeats_models
 
     if is_decoding and is_in_library and is_priced and _is_well_formed(arguments):
@@ -45,9 +46,9 @@ def raise_out_of_memory(
     raise ValueError(f"{signature.where} needs more memory than this node has") from doubt
 
 
-def _is_raised_in_library(error: BaseException | None) -> bool:
+def _is_raised_in_library(error: BaseException) -> bool:
     """Returns False for the application's code, which includes a `__post_init__` that the library has called."""
-    frames = [frame for frame, _ in traceback.walk_tb(error and error.__traceback__)]
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
     for frame in reversed(frames):
         package = str(frame.f_globals.get("__name__")).partition(".")[0]
         if package not in _SHARED_PACKAGES:

@@ -1,8 +1,8 @@
 """Refuses a query whose answer comes only from fields that a pending activation will fill in.
 
 Until then such a field has its default, so a new index would answer "none" for data that exists. Other queries still get
-the defaults: those of fields that no `on_activation` method mentions are right, and a query that also reads the active
-version's data, or asks for the version, may be prepared for them.
+the defaults. A default is right if no `on_activation` method mentions its field. A query that also reads the active
+version's data, or asks for the version, may have a fallback.
 """
 
 from __future__ import annotations
