@@ -12,11 +12,15 @@ from pydantic import BaseModel, Field, PositiveInt
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from raftify_ffi import Json, Replicated, Table, command
-from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.versions.requested_format import requested_format
 from support.replicated.replica import Replica
+
+try:
+    from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
+except ModuleNotFoundError:  # the module path up to 0.8.0
+    from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 
 
 class Rule(BaseModel, frozen=True):
