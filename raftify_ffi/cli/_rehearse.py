@@ -37,13 +37,15 @@ def rehearse(
     process, with a different clock and set order. If the class has a new version, the upgrade is tested on the final
     state.
 
+    In both cases, the exit code is also 1 if a migration changes a method so that its calls fail until the activation.
+
     The mistakes that a node would warn about go to stderr, and do not change the exit code.
 
     To use code from another directory, give its file: `--against ../before/bank.py:Accounts`. Nothing is written to
     DIR, and the node may be running.
     """
     from ..testing._process import ProcessFailed
-    from ..testing._rehearsal import load, rehearse, review
+    from ..testing._rehearsal import calls_failing_until_activation, load, rehearse, review
 
     if directory is not None:
         report(directory, 0, 0)  # names a wrong directory
@@ -59,9 +61,14 @@ def rehearse(
     for warning in (*new.described.warnings, *(found.warnings if found else ())):
         click.echo(_render.printable(f"warning: {warning}"), err=True)
 
+    active = found.version if found else 0
+    failing_calls = calls_failing_until_activation(new.described, old.described if old else None, active)
+    for text in failing_calls:
+        click.echo(_render.printable(f"incompatible: {text}"), err=True)
+
     changes = None
     if old is not None:
-        changes = review(new.described, old.described, accept_code, found.version if found else 0)
+        changes = review(new.described, old.described, accept_code, active)
     for warning in changes.warnings if changes is not None else ():
         click.echo(_render.printable(f"warning: {warning}"), err=True)
     if changes is not None and not _render.wants_json(output):
@@ -73,6 +80,9 @@ def rehearse(
         _report_changes(changes, output)
     else:
         raise InvalidUsage(_NOTHING_TO_COMPARE)
+
+    if failing_calls:
+        raise CliError("the migration makes calls fail until its version is active; change the methods listed above")
 
 
 def _print_changes(changes: Review) -> None:

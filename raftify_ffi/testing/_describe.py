@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from .._checks.releases.hashing.fingerprint import fingerprint_of
+from .._checks.releases.migrated_calls import failing_calls
 from .._checks.releases.release import Release, release_of
 from .._checks.releases.source_reader import source_digests_of
 from .._util.imported_files import globals_of
@@ -38,6 +39,8 @@ class Described(msgspec.Struct):
     warnings: list[str] = []
     #: The queries that may need `since=`, by the active version.
     query_warnings: dict[int, list[str]] = {}
+    #: By the version of an older class, the methods that fail while it is active, each with its message.
+    failing_calls: dict[int, dict[str, str]] = {}
 
 
 async def describe(factory: Callable[[], Any], request: Describe) -> Described:
@@ -56,7 +59,14 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     os.environ["PYTHONHASHSEED"] = request.hash_seed
     alone.finder.check_source(machine.declared)
     return Described(
-        versions, file, files, release, dict(machine.facts.obstacles), alone.warnings(), machine.query_warnings()
+        versions,
+        file,
+        files,
+        release,
+        obstacles=dict(machine.facts.obstacles),
+        warnings=alone.warnings(),
+        query_warnings=machine.query_warnings(),
+        failing_calls=failing_calls(machine.declared),
     )
 
 

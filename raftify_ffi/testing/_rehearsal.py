@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from .._bridge.recording import Recording, recorded
 from .._checks.releases.comparison import Comparison
 from .._checks.releases.policy import Policy, Verdict
+from .._checks.releases.release import Release
 from .._replicated.api.nodes import Change
 from .._replicated.api.stored import shown
 from ._describe import Describe, Described
@@ -122,9 +123,7 @@ def review(new: Described, old: Described, accept_code: str | None = None, activ
     """
     if new.release is None or old.release is None:
         return None
-    if not active:
-        newest = max(new.release.schemas)
-        active = newest if newest in old.release.schemas else max(old.release.schemas)
+    active = active or _assumed_version(new.release, old.release)
 
     pair = Policy(new.release, refuses=True, accept_code=accept_code or "").pair(old.release)
     comparison = Comparison(pair, active)
@@ -148,6 +147,25 @@ def review(new: Described, old: Described, accept_code: str | None = None, activ
         uninspected=[name for name, verdict in verdicts.items() if verdict is Verdict.UNKNOWN],
         warnings=new.query_warnings.get(active, []),
     )
+
+
+def _assumed_version(new: Release, old: Release) -> int:
+    newest = max(new.schemas)
+    return newest if newest in old.schemas else max(old.schemas)
+
+
+def calls_failing_until_activation(new: Described, old: Described | None, active: int = 0) -> list[str]:
+    """Describes the methods that a pending migration breaks. `active` has the same default as in `review`."""
+    if not active:
+        if new.release is None or old is None or old.release is None:
+            return []
+        active = _assumed_version(new.release, old.release)
+
+    messages: dict[str, str] = {}
+    for version, methods in sorted(new.failing_calls.items(), reverse=True):
+        if version >= active:
+            messages |= methods
+    return list(messages.values())
 
 
 def rehearse(directory: Path, new: Program, old: Program | None) -> Rehearsal:

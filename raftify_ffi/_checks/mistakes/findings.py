@@ -20,6 +20,7 @@ class Check(enum.Enum):
 
     CALL = "call"
     HANDLER = "handler"
+    MIGRATION = "migration"
     QUERY = "query"
     REPLAY = "replay"
     SHARED = "shared"
