@@ -6,4 +6,5 @@
 - `preflight.py`: what is checked before an activation is proposed. `sources.py`: syntax trees.
 - `requested_format.py`: the library format that a class needs.
 - `schema.py`: the differences between two schemas, and what to write for them.
+- `declarations.py`: the annotations as the application has written them, for that advice.
 """

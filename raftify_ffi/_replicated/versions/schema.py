@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import enum
 import json
+import re
 from collections.abc import Hashable, Iterator
 from typing import Final, NamedTuple
 
@@ -17,9 +18,12 @@ from ..codec.type_syntax import Member, Named, Record, TypeSyntax, Value, parse_
 from ..definition.alarm_handlers import marked_later
 from ..definition.interface import ALARM_HANDLER, Interface
 from .class_checks import Enums, enums_of, renumbered
+from .declarations import declarations_of, with_since
 
 _MAX_TYPE_CHARS: Final = 60
 _MAX_LISTED_CHANGES: Final = 8
+#: Matches the type texts that are also Python: those without records, values and constraints.
+_PLAIN_TYPE: Final = re.compile(r"[A-Za-z\[\],.| ]+")
 
 
 class Change(NamedTuple):
@@ -55,6 +59,8 @@ class Schema(msgspec.Struct):
     #: The commands that may only be the marker of a later change to `on_alarm`.
     alarm_handlers: list[str] = []
     atomic: bool = False
+    #: The source of each field and argument, such as `total: int`, by its place.
+    declarations: dict[str, str] = {}
 
 
 def schema_of(interface: Interface) -> Schema:
@@ -62,6 +68,7 @@ def schema_of(interface: Interface) -> Schema:
     schema.enums = enums_of(interface)
     schema.parts = list(interface.parts)
     schema.alarm_handlers = marked_later(interface)
+    schema.declarations = declarations_of(interface)
     kinds = [field.kind for field in interface.fields.values()]
     for signature in (interface.commands | interface.part_commands).values():
         kinds += [*signature.kinds.values(), signature.result_kind]
@@ -153,8 +160,8 @@ class _Comparison:
                 yield from self._types(where, _parsed(old[name]), _parsed(new[name]), in_key=False)
             else:
                 needs_default = name not in self._new.parts and "Table[" not in new[name]
-                text = "…" if part else new[name]  # the text of a part's field includes the keys of its parts
-                advice = self._since(attribute, text, " = …" * needs_default)
+                text = "" if part else new[name]  # the text of a part's field includes the keys of its parts
+                advice = f"write `{self._marked(where, attribute, text)}{' = …' * needs_default}`"
                 yield Change(f"`{where}` was added", self._migrate if part in shrunk else advice)
 
     def _commands(self) -> Iterator[Change]:
@@ -216,7 +223,8 @@ class _Comparison:
                     advice = f"write `{marker}` above `class {self._new.names[text]}`"
                     yield Change(f"`{where}`: `{members[value]}` was added", advice)
                 return
-        advice = f"write `Annotated[Literal[…], Since({self._version}).values({value})]`"
+        literal = json.dumps(json.loads(value), ensure_ascii=False)  # Python does not read JSON's surrogate pairs
+        advice = f"write `Annotated[Literal[…], Since({self._version}).values({literal})]`"
         yield Change(f"`{where}`: `{value}` was added", advice)
 
     def _contents(self, where: str, old: Member, new: Member, *, in_key: bool) -> Iterator[Change]:
@@ -250,13 +258,20 @@ class _Comparison:
             elif in_key or has_lost_fields:
                 yield Change(f"`{where}` was added", self._migrate)
             elif new.text in self._new.typed_dicts:
-                annotation = f"NotRequired[Annotated[{self._shown(after[key].text)}, Since({self._version})]]"
-                yield Change(f"`{where}` was added", f"write `{name}: {annotation}`")
+                yield Change(
+                    f"`{where}` was added", f"write `{self._marked(where, name, after[key].text, is_key=True)}`"
+                )
             else:
-                yield Change(f"`{where}` was added", self._since(name, after[key].text, " = …"))
+                yield Change(f"`{where}` was added", f"write `{self._marked(where, name, after[key].text)} = …`")
 
-    def _since(self, name: str, text: str, default: str) -> str:
-        return f"write `{name}: Annotated[{self._shown(text)}, Since({self._version})]{default}`"
+    def _marked(self, where: str, name: str, text: str, *, is_key: bool = False) -> str:
+        """Returns the declaration of an addition. Without its source, `…` stands for any type that is not plain."""
+        if where in self._new.declarations:
+            name, _, annotation = self._new.declarations[where].partition(": ")
+            return f"{name}: {with_since(annotation, self._version, is_key=is_key)}"
+
+        annotation = f"Annotated[{text if _PLAIN_TYPE.fullmatch(text) else '…'}, Since({self._version})]"
+        return f"{name}: NotRequired[{annotation}]" if is_key else f"{name}: {annotation}"
 
     def _shown(self, text: str) -> str:
         names = self._old.names | self._new.names

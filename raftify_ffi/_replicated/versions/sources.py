@@ -24,6 +24,8 @@ class Source(typing.NamedTuple):
     #: For each top-level name, the assigned expression, or the level, module and name of its import. The attributes
     #: of classes have names such as `Fees.flat`.
     definitions: dict[str, ast.expr | tuple[int, str, str]]
+    #: The annotations in the bodies of classes, by the names of the class and the attribute.
+    annotations: dict[tuple[str, str], list[ast.expr]]
 
 
 def source_of(file: str, names: dict[str, Any]) -> Source | None:
@@ -52,15 +54,21 @@ def _parsed(text: str) -> Source | None:
     except (SyntaxError, ValueError):
         return None
     trees: dict[tuple[str, int], Any] = {}
+    annotations: dict[tuple[str, str], list[ast.expr]] = {}
     for node in ast.walk(module):
         if isinstance(node, ast.FunctionDef):
             trees[node.name, min([node.lineno, *(one.lineno for one in node.decorator_list)])] = node
         elif isinstance(node, ast.Lambda):
             trees["<lambda>", node.lineno] = None if ("<lambda>", node.lineno) in trees else node
+        elif isinstance(node, ast.ClassDef):
+            for one in node.body:
+                if isinstance(one, ast.AnnAssign) and isinstance(one.target, ast.Name):
+                    annotations.setdefault((node.name, one.target.id), []).append(one.annotation)
     for code in codes:  # it grows meanwhile
         codes += [one for one in code.co_consts if isinstance(one, types.CodeType)]
     functions = {code: trees.get((code.co_name, code.co_firstlineno)) for code in codes}
-    return Source({code: tree for code, tree in functions.items() if tree is not None}, _definitions(module.body))
+    known = {code: tree for code, tree in functions.items() if tree is not None}
+    return Source(known, _definitions(module.body), annotations)
 
 
 def _definitions(body: list[ast.stmt]) -> dict[str, Any]:
