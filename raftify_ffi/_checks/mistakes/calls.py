@@ -23,15 +23,18 @@ from ..._replicated.timed import Timed
 from ..._replicated.versions.sources import source_of
 from ..._util.models import is_model
 from ..._util.module_origins import is_application
+from .cached_properties import CachedProperties
 from .counters import drawn_counter, increased_counters
 from .fallbacks import Arguments, Parameters, Values
 from .findings import Check, Finding
+from .handlers import Handlers, as_function, is_unbound_method, may_call_arguments
 from .logged_values import LoggedValues
 from .model_calls import (
+    clock_comparisons,
     creating_method,
-    keyword_names,
+    model_that_validates,
     omitted_model_factories,
-    validated_names,
+    validated_fields,
     validators_of_assignment,
     validators_of_creation,
 )
@@ -49,8 +52,11 @@ from .names import (
     unbind,
     wrapped_by,
 )
+from .outputs import is_logging
+from .passed_fields import Fields, PassedFields
+from .replacements import call_of_partial
 from .silencing import is_field_silenced, is_line_silenced
-from .sources import Source, Sources, generator_seeded_by, salted_hash
+from .sources import Source, UnstableFunctions, generator_seeded_by, salted_hash
 from .syntax import children_of, nodes_in
 
 _DEPLOYING: Final = (
@@ -61,6 +67,7 @@ _DEPLOYING: Final = (
 #: Each level of calls takes a dozen frames of the stack, or more. Deeper functions are read afterwards.
 _MAX_DEPTH: Final = 25
 _UNKNOWN_ARGUMENTS: Final = Arguments()
+_CALL_OF_FACTORY: Final = ast.Call(ast.Name("factory"), [], [])
 _FUNCTIONS: Final = (Bound, types.FunctionType, types.MethodType, functools.partial, functools._lru_cache_wrapper)
 
 
@@ -76,7 +83,7 @@ class _Call(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class _Postponed:
-    """Stands for the calls of a function that was too deep to read."""
+    """Stands for the calls of a function that was too deep to read, or that is still being read."""
 
     key: object
     seeded: frozenset[random.Random]
@@ -85,13 +92,16 @@ class _Postponed:
 
 def find_calls(interface: Interface) -> list[Finding]:
     """Reads the newest version of a class. The code that only older versions run must stay as it is."""
-    findings = []
+    #: The entry points that reach each mistake, each with its call.
+    reached: dict[str, dict[str, _Call]] = {}
     with suppress(Exception):  # it looks at arbitrary objects
         search = _Search(interface)
         for name, method in _entry_points(interface, search.attributes):
             with suppress(Exception):
-                findings += [_finding(name, call) for call in search.calls_from(method)]
-    return findings
+                for call in search.calls_from(method):
+                    subject = f"{call.place} {call.field} {call.source.name}"
+                    reached.setdefault(subject, {}).setdefault(name, call)
+    return [_finding(subject, calls) for subject, calls in reached.items()]
 
 
 def _entry_points(interface: Interface, attributes: Attributes) -> Iterator[tuple[str, Any]]:
@@ -110,18 +120,23 @@ def _entry_points(interface: Interface, attributes: Attributes) -> Iterator[tupl
             yield f"{cls.__name__}.{name}", bind(attributes.of_class(cls, name), cls, Instance(cls))
 
 
-def _finding(entry_point: str, call: _Call) -> Finding:
+def _finding(subject: str, calls: dict[str, _Call]) -> Finding:
+    first, *others = calls
+    call = calls[first]
     if call.field:
         action = f"omits {call.field}, whose default factory {call.source.problem}"
-        advice = f"Pass a value for {call.field} here. {call.source.advice}"
+        advice = (
+            f"Pass a value for {call.field} here, computed as in the factory except for that call. {call.source.advice}"
+        )
     else:
         action = call.source.problem
         advice = call.source.advice
-        if not call.has_context:
+        if call.source.needs_context and not call.has_context:
             advice += ". Do that in the command, and pass the value to this function or record"
 
-    problem = f"{call.place}: {entry_point} {action}"
-    subject = f"{call.place} {call.field} {call.source.name}"
+    problem = f"{call.place}: {first} {action}"
+    if others:
+        problem += f"; this line is also reached from {', '.join(others)}"
     return Finding(Check.CALL, subject, problem, f"{advice}. {_DEPLOYING}", "that line")
 
 
@@ -138,7 +153,8 @@ class _Search:
         self.attributes = Attributes([*(cls for cls, _ in owners), *records])
 
         self.version = interface.version
-        self.sources = Sources()
+        self.unstable_functions = UnstableFunctions()
+        self.cached_properties = CachedProperties(interface, records)
         self.nodes_in_function: Callable[[ast.AST], list[ast.AST]] = functools.cache(nodes_in)
         self.logged_values = LoggedValues(self.attributes, self._packages, self._tree_of, self.nodes_in_function)
         #: The generators that the current entry point has seeded so far.
@@ -188,11 +204,12 @@ class _Search:
         values = self._parameters_of(tree).values_for(arguments, self.version, is_bound=receiver is not UNKNOWN)
         key = function, identity_of(receiver), is_result_logged, frozenset(self.seeded), values
         if key not in self._results:
+            follow = functools.partial(self._read, function, receiver, arguments, is_result_logged=is_result_logged)
+            postponed = _Postponed(key, frozenset(self.seeded), follow)
             if self._depth >= _MAX_DEPTH:
-                follow = functools.partial(self._read, function, receiver, arguments, is_result_logged=is_result_logged)
-                return [_Postponed(key, frozenset(self.seeded), follow)]
+                return [postponed]
 
-            self._results[key] = [], set()  # for a function that calls itself
+            self._results[key] = [postponed], set()  # for a function that calls itself
             self._depth += 1
             try:
                 calls = _FunctionReader(
@@ -245,6 +262,8 @@ class _FunctionReader(ast.NodeVisitor):
         self._scope = Scope(function, receiver, search.attributes)
         self._scope.declare_parameters(tree.args, receiver)
         self._counters = increased_counters(search.nodes_in_function(tree), self._scope)
+        self._handlers = Handlers(self._scope, search.attributes)
+        self._passed = PassedFields(self._scope, tree, search.nodes_in_function(tree))
         self._calls: list[_Call | _Postponed] = []
 
     def _is_logged(self, node: ast.AST) -> bool:
@@ -312,6 +331,9 @@ class _FunctionReader(ast.NodeVisitor):
     def visit_With(self, node: ast.With) -> None:
         for item in node.items:
             self.visit(item.context_expr)
+            if item.optional_vars is not None:
+                self._handlers.assign(item.optional_vars, [])
+                self._passed.assign(item.optional_vars, None)
             if (manager := self._scope.resolve(item.context_expr)) is not UNKNOWN:
                 for name in ("__enter__", "__exit__"):
                     self._follow(self._search.attributes.get(manager, name), item.context_expr)
@@ -329,11 +351,19 @@ class _FunctionReader(ast.NodeVisitor):
     def _visit_assignment(self, targets: list[ast.expr], value: ast.expr) -> None:
         self.visit(value)
         resolved = self._scope.resolve(self._values.chosen(value))
+        handlers = self._handlers.selected_by(value)
         for target in targets:
             self.visit(target)
+            self._handlers.assign(target, handlers)
+            self._passed.assign(target, value)
             self._scope.assign(target, resolved)
             if isinstance(target, ast.Name):
                 self._values = self._values.after_assigning(target.id, value)
+
+    def visit_Return(self, node: ast.Return) -> None:
+        if node.value is not None:
+            self.visit(node.value)
+            self._follow_handlers(node.value)
 
     def visit_For(self, node: ast.For) -> None:
         self._enter_loop(node)
@@ -342,10 +372,12 @@ class _FunctionReader(ast.NodeVisitor):
 
     def _enter_loop(self, loop: ast.For | ast.comprehension) -> None:
         self.visit(loop.iter)
+        self._handlers.assign(loop.target, self._handlers.elements_of(loop.iter))
+        self._passed.assign(loop.target, None)
         self._scope.assign(loop.target, self._scope.element_of(loop.iter))
 
     def visit_ListComp(self, node: ast.ListComp | ast.SetComp | ast.GeneratorExp | ast.DictComp) -> None:
-        outer = dict(self._scope.variables)
+        outer = dict(self._scope.variables), dict(self._handlers.variables)
         for loop in node.generators:
             self._enter_loop(loop)
             for condition in loop.ifs:
@@ -353,16 +385,17 @@ class _FunctionReader(ast.NodeVisitor):
 
         for result in (node.key, node.value) if isinstance(node, ast.DictComp) else (node.elt,):
             self.visit(result)
-        self._scope.variables = outer
+        self._scope.variables, self._handlers.variables = outer
 
     visit_SetComp = visit_GeneratorExp = visit_DictComp = visit_ListComp
 
     def visit_FunctionDef(self, node: ast.FunctionDef | ast.Lambda) -> None:
-        outer = dict(self._scope.variables), self._values
+        outer = dict(self._scope.variables), dict(self._handlers.variables), self._values
         self._scope.declare_parameters(node.args)
+        self._handlers.hide(node.args)
         self._values = self._values.inside(node.args)
         self._visit_body(node)
-        self._scope.variables, self._values = outer
+        self._scope.variables, self._handlers.variables, self._values = outer
 
     visit_Lambda = visit_FunctionDef
 
@@ -377,6 +410,8 @@ class _FunctionReader(ast.NodeVisitor):
         """Follows a function wherever it is mentioned, because it may be passed to `sorted` or `map`."""
         if isinstance(node, ast.Attribute):
             self.visit(node.value)
+        else:
+            self._passed.use(node)
         if isinstance(node.ctx, ast.Load):
             self._follow(self._scope.resolve(node), node)
             if self._counters and (counter := self._counters.get(ast.unparse(node))) is not None:
@@ -384,9 +419,13 @@ class _FunctionReader(ast.NodeVisitor):
 
     def visit_Attribute(self, node: ast.Attribute) -> None:
         self.visit_Name(node)
-        if isinstance(node.ctx, ast.Store):
-            for validator, arguments in validators_of_assignment(node, self._scope):
-                self._follow(validator, node, arguments)
+        if not isinstance(node.ctx, ast.Store) or (model := model_that_validates(node, self._scope)) is None:
+            return
+
+        for source in clock_comparisons(model, {node.attr: self._passed.of_assignment(node)}):
+            self._report(node, source)
+        for validator, arguments in validators_of_assignment(model, node.attr):
+            self._follow(validator, node, arguments)
 
     def _follow(self, target: Any, node: ast.expr, arguments: Arguments = _UNKNOWN_ARGUMENTS) -> None:
         if not is_a(target, _FUNCTIONS):
@@ -407,27 +446,61 @@ class _FunctionReader(ast.NodeVisitor):
             self.visit(argument)
 
         function = self._scope.resolve(node.func)
-        if function is UNKNOWN:
-            return
+        self._follow_handlers_in_arguments(node, function)
+        if isinstance(node.func, ast.Attribute) and node.func.attr in ("model_copy", "copy"):
+            self._visit_copy(node, node.func)
 
+        # A handler is more certain than the method that `resolve` guesses from its name.
+        handlers = self._handlers.selected_by(node.func)
+        for handler in handlers:
+            self._visit_call_of_handler(as_function(handler), node)
+        if function is not UNKNOWN and not (handlers and isinstance(node.func, ast.Attribute)):
+            self._visit_call_of(function, node)
+
+    def _follow_handlers_in_arguments(self, call: ast.Call, function: Any) -> None:
+        values = [one.value for one in call.keywords if one.arg == "key"]
+        if may_call_arguments(function):
+            values = [*call.args, *(one.value for one in call.keywords)]
+
+        for value in values:
+            if self._handlers.selected_by(value) and not is_logging(call, self._scope):
+                self._follow_handlers(value)
+
+    def _follow_handlers(self, node: ast.expr) -> None:
+        """Follows the handlers that this function hands to other code, which may call them."""
+        for handler in self._handlers.selected_by(node):
+            self._follow(as_function(handler), node)
+
+    def _visit_call_of_handler(self, handler: Any, node: ast.Call) -> None:
+        receiver = self._scope.resolve(node.args[0]) if node.args and is_unbound_method(handler) else UNKNOWN
+        if is_a(receiver, Instance):
+            arguments = self._values.arguments_of(node, self._scope)
+            self._follow(Bound(handler, receiver), node, arguments._replace(positional=arguments.positional[1:]))
+        else:
+            self._visit_call_of(handler, node)
+
+    def _visit_call_of(self, function: Any, node: ast.Call) -> None:
         if is_a(function, _FUNCTIONS):
             self._follow(function, node, self._arguments_of(node, function))
+        elif not is_a(function, (type, types.BuiltinFunctionType)):
+            method = self._search.attributes.get(function, "__call__")
+            self._follow(method, node, self._values.arguments_of(node, self._scope))
 
         generator = generator_seeded_by(function)
         if generator is not None and (node.args or node.keywords):
             self._search.seeded.add(generator)
 
-        source = self._source_of(function, node.args, node.keywords) or drawn_counter(function, node, self._scope)
+        source = self._source_of(function, node) or drawn_counter(function, node, self._scope)
         if source is None and function is hash and node.args:
-            source = salted_hash(self._scope.resolve(node.args[0]))
+            source = salted_hash(node, self._scope.resolve(node.args[0]))
         if source is not None:
             self._report(node, source)
         elif is_a(function, type):
             self._visit_construction(function, node, self._arguments_of(node, function))
         elif (method := creating_method(function)) == "model_validate":
-            self._visit_validation(function.receiver, node, validated_names(node, self._scope))
+            self._visit_validation(function.receiver, node, self._passed.of_validation(node))
         elif method == "model_construct":
-            factories = omitted_model_factories(function.receiver, keyword_names(node, self._scope))
+            factories = omitted_model_factories(function.receiver, self._passed.of_keywords(node))
             self._report_factories(function.receiver, node, factories)
 
     def _arguments_of(self, call: ast.Call, function: Any) -> Arguments:
@@ -436,20 +509,22 @@ class _FunctionReader(ast.NodeVisitor):
             return arguments._replace(positional=arguments.positional[1:])
         return arguments
 
-    def _source_of(self, function: Any, args: list[ast.expr], keywords: list[ast.keyword]) -> Source | None:
+    def _source_of(self, function: Any, call: ast.Call) -> Source | None:
         """Returns None if this call of the function is deterministic."""
-        count = len(args) + len(keywords)
         if is_a(function, functools.partial):
-            function, count = function.func, count + len(function.args) + len(function.keywords)
+            function, call = function.func, call_of_partial(function, call)
 
-        source = self._search.sources.find(function)
-        if source is None or source.generator in self._search.seeded:
+        found = self._search.unstable_functions.find(function, call)
+        if found is None or found.generator in self._search.seeded:
             return None
-        if source.safe_argument_count is not None and (count >= source.safe_argument_count or _has_stars(args, [])):
+
+        has_stars = any(isinstance(one, ast.Starred) for one in call.args)
+        count = len(call.args) + len(call.keywords)
+        if found.safe_argument_count is not None and (count >= found.safe_argument_count or has_stars):
             return None
         if function is random.Random and self._seeds_a_generator():
             return None
-        return source
+        return found.source_at(call)
 
     def _seeds_a_generator(self) -> bool:
         names = {node.attr for node in ast.walk(self._tree) if isinstance(node, ast.Attribute)}
@@ -465,40 +540,53 @@ class _FunctionReader(ast.NodeVisitor):
             self._follow(bind(self._search.attributes.of_class(cls, name), cls, Instance(cls)), node, passed)
 
         if is_model(cls):
-            self._visit_validation(cls, node, None if node.args else keyword_names(node, self._scope))
-        else:
-            self._report_factories(cls, node, _omitted_factories(cls, node))
+            self._visit_validation(cls, node, None if node.args else self._passed.of_keywords(node))
+        elif not any(isinstance(one, ast.Starred) for one in node.args):
+            self._report_factories(cls, node, _omitted_factories(cls, len(node.args), self._passed.of_keywords(node)))
 
-    def _visit_validation(self, model: type[Any], node: ast.Call, names: set[str] | None) -> None:
-        self._report_factories(model, node, omitted_model_factories(model, names))
-        for validator, arguments in validators_of_creation(model, names):
+    def _visit_validation(self, model: type[Any], node: ast.Call, passed: Fields) -> None:
+        self._report_factories(model, node, omitted_model_factories(model, passed))
+        for source in clock_comparisons(model, validated_fields(model, passed)):
+            self._report(node, source)
+        for validator, arguments in validators_of_creation(model, passed):
             self._follow(validator, node, arguments)
+
+    def _visit_copy(self, node: ast.Call, method: ast.Attribute) -> None:
+        """`copy` is the deprecated name of `model_copy`, but other classes have it too."""
+        cls = self._passed.record_class_of(method.value)
+        if cls is None and method.attr == "copy":
+            return
+
+        update = self._passed.of_update(node)
+        changed = None if update is None else {*update, *self._passed.assigned_after(node)}
+        nodes = self._search.nodes_in_function(self._tree)
+        for source in self._search.cached_properties.outdated_by_copy(cls, changed, nodes):
+            self._report(node, source)
 
     def _report_factories(self, cls: type[Any], node: ast.Call, factories: list[tuple[str, Any]]) -> None:
         for name, factory in factories:
             sources = self._sources_of_factory(factory)
-            if sources and not is_field_silenced(Check.CALL, cls, name):
+            if not sources or name in self._passed.assigned_after(node):
+                continue
+            if not is_field_silenced(Check.CALL, cls, name):
                 self._report(node, sources[0], f"{cls.__name__}.{name}")
 
     def _sources_of_factory(self, factory: Any) -> list[Source]:
-        if (source := self._source_of(factory, [], [])) is not None:
+        if (source := self._source_of(factory, _CALL_OF_FACTORY)) is not None:
             return [source]
         if not is_a(factory, type):
             calls = self._search.follow(factory, is_result_logged=False)
             return [call.source for call in calls if isinstance(call, _Call)]
 
-        call = ast.Call(ast.Name(factory.__name__), [], [])
-        inner = omitted_model_factories(factory, set()) if is_model(factory) else _omitted_factories(factory, call)
+        inner = omitted_model_factories(factory, {}) if is_model(factory) else _omitted_factories(factory, 0, {})
         return [source for _, one in inner for source in self._sources_of_factory(one)]
 
 
-def _has_stars(args: list[ast.expr], keywords: list[ast.keyword]) -> bool:
-    return any(isinstance(one, ast.Starred) for one in args) or any(one.arg is None for one in keywords)
-
-
-def _omitted_factories(cls: type[Any], call: ast.Call) -> list[tuple[str, Any]]:
-    """Returns the name and the default factory of each field of a record that the call certainly omits."""
+def _omitted_factories(cls: type[Any], positional_count: int, keywords: Fields) -> list[tuple[str, Any]]:
+    """Returns the name and the default factory of each field of a record that a call certainly omits."""
     fields: Any
+    if keywords is None:
+        return []
     if dataclasses.is_dataclass(cls):
         fields = dataclasses.fields(cls)
     elif issubclass(cls, msgspec.Struct):
@@ -506,10 +594,8 @@ def _omitted_factories(cls: type[Any], call: ast.Call) -> list[tuple[str, Any]]:
     else:
         return []
 
-    factories = [(one.name, one.default_factory) for one in fields if callable(one.default_factory)]
-    if not factories or _has_stars(call.args, call.keywords):
-        return []
-
     positional = getattr(cls, "__match_args__", [one.name for one in fields])
-    given = {*positional[: len(call.args)], *(one.arg for one in call.keywords)}
-    return [(name, factory) for name, factory in factories if name not in given]
+    given = {*positional[:positional_count], *keywords}
+    return [
+        (one.name, one.default_factory) for one in fields if callable(one.default_factory) and one.name not in given
+    ]

@@ -16,7 +16,7 @@ import random
 import sys
 import types
 import typing
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -25,6 +25,9 @@ from ..._replicated.definition.replicated import Replicated, layout_of
 
 UNKNOWN: Final[Any] = object()
 
+_COLLECTIONS: Final = (list, tuple, set, frozenset, dict, Iterable, Mapping, Sequence)
+#: The classes of the values that an annotation's name may have, as an alias such as `Drafts = list[Draft]` does.
+_ANNOTATIONS: Final = (type, types.GenericAlias, types.UnionType, type(typing.Annotated[int, 0]))
 _ITEM_METHODS: Final = ("get", "pop", "setdefault")
 #: An unknown object that has such an attribute is more likely a built-in one than a record.
 _BUILTIN_ATTRIBUTES: Final = frozenset(
@@ -190,10 +193,38 @@ class Scope:
     def declare_parameters(self, arguments: ast.arguments, receiver: Any = UNKNOWN) -> None:
         positional = [*arguments.posonlyargs, *arguments.args]
         for one in filter(None, (*positional, *arguments.kwonlyargs, arguments.vararg, arguments.kwarg)):
-            annotation = UNKNOWN if one.annotation is None else self.resolve(one.annotation)
-            self.variables[one.arg] = instance_of(annotation) if is_a(annotation, type) else UNKNOWN
+            self.variables[one.arg] = UNKNOWN if one.annotation is None else instance_of(self._type(one.annotation))
         if positional and receiver is not UNKNOWN:
             self.variables[positional[0].arg] = receiver
+
+    def _type(self, node: ast.expr) -> Any:
+        """Returns the type that an annotation stands for, without None and metadata, or else `Any`."""
+        match node:
+            case ast.Constant(value=str(text)):
+                with suppress(SyntaxError):
+                    return self._type(ast.parse(text, mode="eval").body)
+            case (
+                ast.BinOp(left=inner, right=ast.Constant(value=None))
+                | ast.BinOp(left=ast.Constant(value=None), right=inner)
+            ):
+                return self._type(inner)
+            case ast.Subscript(value=generic, slice=items):
+                return self._generic_type(generic, items.elts if isinstance(items, ast.Tuple) else [items])
+            case ast.Name() | ast.Attribute():
+                found = self.resolve(node)
+                return found if is_a(found, _ANNOTATIONS) else Any
+        return ... if isinstance(node, ast.Constant) and node.value is ... else Any
+
+    def _generic_type(self, generic: ast.expr, items: list[ast.expr]) -> Any:
+        origin = self.resolve(generic)
+        if origin is typing.Annotated or origin is typing.Optional:
+            return self._type(items[0])
+
+        if is_a(origin, type(typing.List)):  # noqa: UP006  (the class of all such aliases)
+            origin = typing.get_origin(origin)
+        if any(origin is one for one in _COLLECTIONS):
+            return types.GenericAlias(origin, tuple(map(self._type, items)))
+        return Any
 
     def assign(self, target: ast.expr, value: Any) -> None:
         if isinstance(target, ast.Name):
@@ -235,7 +266,8 @@ class Scope:
         """Returns what a loop over the expression yields."""
         container = self.resolve(node)
         arguments = _type_arguments(container)
-        return instance_of(arguments[0]) if arguments and class_of(container) is not tuple else UNKNOWN
+        is_uniform = class_of(container) is not tuple or arguments[-1:] == (...,)
+        return instance_of(arguments[0]) if arguments and is_uniform else UNKNOWN
 
     def _attribute(self, node: ast.Attribute) -> Any:
         match node.value:
@@ -276,6 +308,11 @@ class Scope:
     def _result_of_function(self, function: Any, call: ast.Call) -> Any:
         if call.args and any(function is one for one in (list, sorted, reversed)):
             return self.resolve(call.args[0])
+        if function is zip or function is enumerate:
+            elements = map(self.element_of, call.args)
+            kinds = [one.annotation if is_a(one, Instance) else Any for one in elements]
+            row = kinds if function is zip else [int, *kinds[:1]]
+            return Instance(types.GenericAlias(list, (types.GenericAlias(tuple, tuple(row)),)))
         return Instance(function) if is_a(function, type) and function is not type else UNKNOWN
 
 

@@ -144,7 +144,7 @@ def desk(load: Load, body: str, *edits: dict[str, str]) -> Any:
         ("self._keep(next_id())", "uses the counter last, which is not part of the state"),
         ("self._keep(Order())", "omits Order.id, whose default factory uses the counter IDS"),
         ("Order.count += 1\nself._keep(Order.count)", "uses the counter Order.count"),
-        ("self._keep(random.choices(key, k=4))", "[self.raft.random.choice(options) for _ in range(k)]"),
+        ("self._keep(random.choices(key, k=4))", "[self.raft.random.choice(key) for _ in range(4)]"),
         ("self._keep(random.gauss(0, 1))", "self.raft.random has no gauss()"),
     ],
 )

@@ -1,0 +1,368 @@
+"""The `call` warning finds a mistake behind a dump, a dict of handlers, a field's type or a copy of a model."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftify_ffi._checks.mistakes.calls import find_calls
+from raftify_ffi._replicated.definition.replicated import versions_of
+from support.replicated.releases import Load
+from support.replicated.releases import load as load
+
+
+def problems_in(load: Load, program: str, body: str, *edits: dict[str, str]) -> list[str]:
+    module = load(program, {"BODY": body.replace("\n", "\n        ")}, *edits)
+    return [finding.problem for finding in find_calls(versions_of(module.Desk)[1])]
+
+
+# ---- default factories -----------------------------------------------------------------------------------------------
+
+NOTES = """
+import dataclasses, logging
+from typing import Optional
+from pydantic import BaseModel, Field
+log = logging.getLogger("desk")
+class Draft(BaseModel):
+    title: str = ""
+class Note(Draft):
+    id: UUID = Field(default_factory=uuid4)
+@dataclass
+class Form:
+    title: str = ""
+@dataclass
+class Card(Form):
+    id: UUID = field(default_factory=uuid4)
+def add_id(fields):
+    fields["id"] = UUID(int=1)
+class Desk(Replicated):
+    @command
+    def run(
+        self, draft: Draft, drafts: list[Draft], maybe: Optional[Draft], row: "tuple[Draft, ...]", note: Note, form: Form, id: UUID
+    ) -> None:
+        BODY
+"""
+DUMP = "fields = draft.model_dump()\n"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        f"{DUMP}Note(**fields)",
+        f"{DUMP}Note.model_validate(fields)",
+        f"{DUMP}Note.model_construct(**fields)",
+        f"{DUMP}Card(**fields)",
+        f"{DUMP}Note(**{{**fields, 'title': ''}})",
+        f"{DUMP}more = fields | {{'title': ''}}\nNote(**more)",
+        f"{DUMP}more = fields.copy()\nNote(**dict(more, title=''))",
+        f"{DUMP}fields['title'] = fields['title'].strip()\nNote(**fields)",
+        f"{DUMP}fields.update(title='')\nfields |= {{'title': ''}}\nfields.setdefault('title', '')\nNote(**fields)",
+        f"{DUMP}if 'title' in fields and fields.get('title'):\n    log.info('%s', fields)\nNote(**fields)",
+        f"{DUMP}Note(**{{key: value for key, value in fields.items() if value}})",
+        f"{DUMP}Note(**fields)\nfields['id'] = id",
+        f"{DUMP}made = Note(**fields)\nmade.title = str(made.id)\nmade.id = id",
+        "fields: dict = draft.dict(exclude_unset=True)\nNote(**fields)",
+        "fields = {'title': ''}\nfields.update(draft.model_dump())\nNote(**fields)",
+        "fields = note.model_dump()\nfields.pop('id')\nNote(**fields)",
+        "fields = note.model_dump()\ndel fields['id']\nNote(**fields)",
+        f"fields = note.model_dump()\nNote(**fields)\n{DUMP}Note(**fields)",
+        "draft = draft.model_dump()\nNote(**draft)",
+        "Note(**note.model_dump(exclude={'id'}))",
+        "Note(**dict(draft))",
+        "Note(**maybe.model_dump())",
+        "for one in drafts:\n    fields = one.model_dump()\n    Note(**fields)",
+        "for number, one in enumerate(row):\n    Note(**one.model_dump())",
+        "[Note(**one.model_dump()) for _, one in zip(range(3), drafts)]",
+        "fields = dataclasses.asdict(form)\nCard(**fields)",
+    ],
+)
+def test_a_dump_that_lacks_a_field_gets_a_warning(load: Load, body: str) -> None:
+    (problem,) = problems_in(load, NOTES, body)
+    assert ".id, whose default factory calls uuid.uuid4()" in problem
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        f"{DUMP}Note(**fields, id=id)",
+        f"{DUMP}fields['id'] = id\nNote(**fields)",
+        f"{DUMP}fields['id'], fields['title'] = id, ''\nNote(**fields)",
+        f"{DUMP}fields.update(id=id)\nNote(**fields)",
+        f"{DUMP}fields.update([('id', id)])\nNote(**fields)",
+        f"{DUMP}fields |= {{'id': id}}\nNote(**fields)",
+        f"{DUMP}fields = {{**fields, 'id': id}}\nNote(**fields)",
+        f"{DUMP}fields.setdefault('id', id)\nNote(**fields)",
+        f"{DUMP}if 'id' not in fields:\n    fields['id'] = id\nNote(**fields)",
+        f"{DUMP}for key in ['id']:\n    fields[key] = id\nNote(**fields)",
+        f"{DUMP}add_id(fields)\nNote(**fields)",
+        f"{DUMP}add_id(fields=fields)\nNote(**fields)",
+        f"{DUMP}same = fields\nsame['id'] = id\nNote(**fields)",
+        f"{DUMP}fields = self.complete(draft)\nNote(**fields)",
+        f"{DUMP}for fields in self.rows():\n    Note(**fields)",
+        f"{DUMP}with self.complete(draft) as fields:\n    Note(**fields)",
+        f"{DUMP}made = Note(**fields)\nmade.title = ''\nmade.id = id",
+        f"{DUMP}Note(**fields).model_copy(update={{'id': id}})",
+        f"{DUMP}Card('', id, **fields)",
+        f"same = {DUMP}same['id'] = id\nNote(**fields)",
+        f"def complete():\n    fields['id'] = id\n{DUMP}complete()\nNote(**fields)",
+        f"fields = note.model_dump()\nif maybe:\n    {DUMP}    return\nNote(**fields)",
+        f"if maybe:\n    {DUMP}    Draft(**fields)\nelse:\n    fields = note.model_dump()\n    Note(**fields)",
+        "fields = note.model_dump(exclude={'title'})\nNote(**fields)",
+        "fields = note.model_dump()\nfields['id'] = UUID(str(fields.pop('id')))\nNote(**fields)",
+    ],
+)
+def test_a_dump_that_may_have_the_field_gets_no_warning(load: Load, body: str) -> None:
+    assert problems_in(load, NOTES, body) == []
+
+
+# ---- handlers --------------------------------------------------------------------------------------------------------
+
+HANDLERS = """
+import logging, time, types
+from typing import ClassVar
+log = logging.getLogger("desk")
+class Event(Enum):
+    SHIP = "ship"
+    PAY = "pay"
+def ship(desk, now=None):
+    desk.at = now or time.time()
+def pay(desk, now=None):
+    desk.at = 0
+class Shipper:
+    def __call__(self, desk):
+        ship(desk)
+    def handle(self, desk):
+        ship(desk)
+class Rule(NamedTuple):
+    name: str
+    action: object
+class Bus:
+    def __init__(self):
+        self.handlers = {"ship": [pay, ship]}
+    def send(self, event, desk):
+        for handler in self.handlers.get(event, []):
+            handler(desk)
+def find(event):
+    return BY_NAME[event]
+def apply(handler, desk):
+    handler(desk)
+PAY = "pay"
+BY_NAME = {"pay": pay, "ship": ship}
+BY_EVENT = types.MappingProxyType({Event.PAY: pay, Event.SHIP: ship})
+STEPS = [pay, ship]
+RULES = (Rule("pay", pay), Rule("ship", ship))
+OBJECTS, CLASSES, CLOCKS = {"ship": Shipper()}, {"ship": Shipper}, {"wall": time.time}
+SHIPPER, BUS = Shipper(), Bus()
+class Desk(Replicated):
+    at: float = 0
+    def _stamp(self):
+        ship(self)
+    def _ship(self):
+        self._stamp()
+    METHODS = {"ship": _ship}
+    ANNOTATED: ClassVar[list] = [ship]
+    @command
+    def run(self, event: str) -> None:
+        BODY
+"""
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "BY_NAME[event](self)",
+        "BY_NAME['ship'](self)",
+        "BY_NAME.get(event, pay)(self)",
+        "(BY_NAME.get(event) or pay)(self)",
+        "BY_EVENT[Event(event)](self)",
+        "handler = BY_NAME.get(event)\nif handler is not None:\n    handler(self)",
+        "if handler := BY_NAME.get(event):\n    handler(self)",
+        "for step in STEPS:\n    step(self)",
+        "for number, step in enumerate(reversed(STEPS)):\n    step(self)",
+        "[step(self) for step in BY_NAME.values()]",
+        "for name, step in sorted(BY_NAME.items()):\n    step(self)",
+        "for name, action in RULES:\n    action(self)",
+        "for rule in RULES:\n    rule.action(self)",
+        "STEPS[-1](self)",
+        "self.METHODS[event](self)",
+        "Desk.METHODS[event](self)",
+        "type(self).METHODS[event](self)",
+        "self.ANNOTATED[0](self)",
+        "SHIPPER(self)",
+        "OBJECTS[event](self)",
+        "OBJECTS[event].handle(self)",
+        "CLASSES[event]().handle(self)",
+        "self.at = CLOCKS[event]()",
+        "BUS.send(event, self)",
+        "find(event)(self)",
+        "apply(BY_NAME[event], self)",
+    ],
+)
+def test_a_handler_that_reads_the_clock_gets_a_warning(load: Load, body: str) -> None:
+    (problem,) = problems_in(load, HANDLERS, body)
+    assert "Desk.run calls time.time()" in problem
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "BY_NAME['pay'](self)",
+        "BY_NAME[PAY](self)",
+        "BY_EVENT[Event.PAY](self)",
+        "STEPS[0](self)",
+        "BY_NAME[event](self, self.raft.now)",
+        "handler = BY_NAME.get(event)\nif handler and callable(handler):\n    handler(self, self.raft.now)",
+        "handler = BY_NAME[event]\nhandler = pay\nhandler(self)",
+        "self.at = len(STEPS) + (event in BY_NAME) + len(sorted(BY_NAME))",
+        "self.at = len(BY_NAME[event].__name__)",
+        "for rule in RULES:\n    self.at = len(rule.name.upper())",
+        "log.info('%s at %s', BY_NAME[event], CLOCKS[event]())",
+        "BY_NAME = {'pay': pay}\nBY_NAME[event](self)",
+    ],
+)
+def test_a_handler_that_cannot_read_the_clock_gets_no_warning(load: Load, body: str) -> None:
+    assert problems_in(load, HANDLERS, body) == []
+
+
+def test_a_handler_is_found_among_many_records_of_its_class(load: Load) -> None:
+    edit = {'RULES = (Rule("pay", pay),': 'RULES = (*(Rule(str(n), None) for n in range(300)), Rule("pay", pay),'}
+    assert len(problems_in(load, HANDLERS, "RULES[len(event)].action(self)", edit)) == 1
+
+
+def test_a_warning_names_every_command_that_reaches_its_line(load: Load) -> None:
+    program = """
+import time
+def first(n):
+    return second(n - 1) + time.time()
+def second(n):
+    return first(n) if n else 0
+class Desk(Replicated):
+    at: float = 0
+    @command
+    def begin(self) -> None:
+        self.at = first(1)
+    @command
+    def cancel(self) -> None:
+        self.at = 0
+    @command
+    def finish(self) -> None:
+        self.at = first(2)
+    @command
+    def retry(self) -> None:
+        BODY
+"""
+    (problem,) = problems_in(load, program, "self.at = second(1)")
+    assert "Desk.begin calls time.time()" in problem
+    assert problem.endswith("also reached from Desk.finish, Desk.retry")
+
+
+# ---- types that read the clock ---------------------------------------------------------------------------------------
+
+BOOKINGS = """
+from pydantic import AwareDatetime, BaseModel, FutureDate, FutureDatetime, PastDate, PastDatetime
+class Slot(BaseModel, validate_assignment=True):
+    name: str = ""
+    start: FutureDatetime | None = None #start
+class Booking(BaseModel):
+    slot: Slot
+class Desk(Replicated):
+    @command
+    def run(self, slot: Slot, booking: Booking, at: datetime) -> None:
+        BODY
+"""
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    ["PastDatetime", "FutureDate", "PastDate", "list[FutureDate]", "Annotated[datetime, FutureDatetime()]"],
+)
+def test_each_type_that_reads_the_clock_gets_a_warning(load: Load, annotation: str) -> None:
+    (problem,) = problems_in(load, BOOKINGS, "Slot(start=at)", {"start: FutureDatetime": f"start: {annotation}"})
+    assert "validates Slot.start" in problem
+
+
+@pytest.mark.parametrize(
+    ("body", "count"),
+    [
+        ("fields = slot.model_dump()\nSlot.model_validate(fields)", 1),
+        ("Booking(**booking.model_dump())", 1),
+        ("Booking(slot=slot.model_dump())", 1),
+        ("slot.start = at", 1),
+        ("self.slot = slot", 0),
+        ("Slot(name='')", 0),
+        ("Slot(start=None)", 0),
+        ("Slot(**slot.model_dump(exclude={'start'}))", 0),
+        ("fields = slot.model_dump()\nfields['start'] = None\nSlot(**fields)", 0),
+        ("Booking(slot=slot)", 0),
+        ("Slot.model_construct(start=at)", 0),
+        ("slot.model_copy(update={'start': at})", 0),
+        ("slot.name = ''\nslot.start = None", 0),
+    ],
+)
+def test_a_future_time_gets_a_warning_only_where_it_is_validated(load: Load, body: str, count: int) -> None:
+    assert len(problems_in(load, BOOKINGS, body)) == count
+
+
+@pytest.mark.parametrize("edit", [{"start: FutureDatetime": "start: datetime"}, {"#start": "# raftify: ignore[call]"}])
+def test_the_advice_for_a_future_time_keeps_the_schema(load: Load, edit: dict[str, str]) -> None:
+    before, after = (versions_of(load(BOOKINGS, {"BODY": "Slot(start=at)"}, one).Desk)[1] for one in ({}, edit))
+    assert "Declare Slot.start as datetime" in find_calls(before)[0].advice
+    assert find_calls(after) == []
+    assert after.described() == before.described()
+
+
+# ---- cached properties -----------------------------------------------------------------------------------------------
+
+TARIFFS = """
+from functools import cached_property
+from pydantic import BaseModel
+class Tariff(BaseModel):
+    name: str = ""
+    net: int = 100
+    def _tax(self):
+        return self.net // 5
+    @cached_property
+    def tax(self) -> int:
+        return self._tax()
+    #method
+class Desk(Replicated):
+    tariffs: dict[str, Tariff]
+    def _find(self):
+        return self.tariffs["a"]
+    @command
+    def run(self, changes: dict[str, int]) -> None:
+        tariff = self.tariffs["a"]
+        BODY
+"""
+COPY = "self.tariffs['a'] = tariff.model_copy(update={'net': 1})"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        COPY,
+        "tariff.model_copy(update=changes, deep=True)",
+        "update = dict(net=1)\nself._find().model_copy(update=update)",
+        "copy = tariff.model_copy()\ncopy.net = 1",
+    ],
+)
+def test_a_copy_that_outdates_a_cached_property_gets_a_warning(load: Load, body: str) -> None:
+    (problem,) = problems_in(load, TARIFFS, body)
+    assert "cached_property Tariff.tax" in problem
+
+
+@pytest.mark.parametrize(
+    ("body", "edit"),
+    [
+        ("self.tariffs['a'] = Tariff(net=tariff.tax)", {}),
+        ("tariff.model_copy(deep=True)", {}),
+        ("tariff.model_copy(update={'name': ''})", {}),
+        (f"{COPY}\nself.tariffs['a'].__dict__.pop('tax', None)", {}),
+        (COPY, {"@cached_property": "@property"}),
+        (COPY, {"tariffs: dict": "tariffs: Table"}),
+        (COPY, {"#method": "def model_copy(self, update): return Tariff(**dict(self) | update)"}),
+    ],
+)
+def test_a_cached_property_that_stays_right_gets_no_warning(load: Load, body: str, edit: dict[str, Any]) -> None:
+    assert problems_in(load, TARIFFS, body, edit) == []
