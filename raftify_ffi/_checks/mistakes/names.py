@@ -180,7 +180,7 @@ class Scope:
 
     def __init__(self, function: types.FunctionType, receiver: Any, attributes: Attributes) -> None:
         self._globals = function.__globals__
-        self._receiver = receiver
+        self.receiver = receiver
         self._attributes = attributes
 
         code = function.__code__
@@ -280,7 +280,7 @@ class Scope:
         return self._attributes.get(UNKNOWN if is_opaque else owner, node.attr)
 
     def _inherited(self, name: str) -> Any:
-        cls = self._receiver if is_a(self._receiver, type) else class_of(self._receiver)
+        cls = self.receiver if is_a(self.receiver, type) else class_of(self.receiver)
         defining_class = self.variables.get("__class__")
         if not is_a(defining_class, type) or defining_class not in cls.__mro__:
             return UNKNOWN

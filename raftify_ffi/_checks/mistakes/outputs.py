@@ -55,7 +55,7 @@ def global_written_by(statement: ast.AST, scope: Scope) -> Any:
         case _:
             return None
 
-    while not _is_global_data(found := scope.resolve(node)):
+    while not _is_global_data(found := scope.resolve(node), scope):
         match node:
             case ast.Call(func=inner) | ast.Attribute(value=inner) | ast.Subscript(value=inner):
                 node = inner
@@ -64,8 +64,9 @@ def global_written_by(statement: ast.AST, scope: Scope) -> Any:
     return found
 
 
-def _is_global_data(value: Any) -> bool:
-    if value is UNKNOWN or callable(value):
+def _is_global_data(value: Any, scope: Scope) -> bool:
+    is_own_object = value is scope.receiver and not is_a(value, type)  # such as a decorator with `__call__`
+    if value is UNKNOWN or (callable(value) and not is_own_object):
         return False
     return not is_a(value, (Instance, Bound, types.ModuleType, random.Random))
 

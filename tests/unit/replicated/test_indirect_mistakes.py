@@ -143,6 +143,14 @@ class Bus:
     def send(self, event, desk):
         for handler in self.handlers.get(event, []):
             handler(desk)
+class Measured:
+    def __init__(self, function):
+        self.function, self.seconds = function, 0
+    def __call__(self, desk):
+        start = time.perf_counter()
+        self.function(desk)
+        self.seconds += time.perf_counter() - start
+measured_pay, measured_ship = Measured(pay), Measured(ship)
 def find(event):
     return BY_NAME[event]
 def apply(handler, desk):
@@ -190,6 +198,7 @@ class Desk(Replicated):
         "type(self).METHODS[event](self)",
         "self.ANNOTATED[0](self)",
         "SHIPPER(self)",
+        "measured_ship(self)",
         "OBJECTS[event](self)",
         "OBJECTS[event].handle(self)",
         "CLASSES[event]().handle(self)",
@@ -211,6 +220,7 @@ def test_a_handler_that_reads_the_clock_gets_a_warning(load: Load, body: str) ->
         "BY_NAME[PAY](self)",
         "BY_EVENT[Event.PAY](self)",
         "STEPS[0](self)",
+        "measured_pay(self)",
         "BY_NAME[event](self, self.raft.now)",
         "handler = BY_NAME.get(event)\nif handler and callable(handler):\n    handler(self, self.raft.now)",
         "handler = BY_NAME[event]\nhandler = pay\nhandler(self)",
