@@ -229,6 +229,18 @@ def test_the_annotation_for_a_models_field_keeps_its_validators(load: Load) -> N
     assert module.Model(new_field="low").new_field == "LOW"
 
 
+@pytest.mark.parametrize("value", ["2", "'high'", "'\\U0001f525'"])
+def test_the_annotation_for_an_added_value_works(load: Load, value: str) -> None:
+    def interfaces(annotation: str, version: int = 1) -> Any:
+        edits = {"#root": f"kind: {annotation} = 'low'", "version=1": f"version={version}"}
+        return versions_of(load(RECORDS, edits).Desk)
+
+    old = interfaces("Literal['low']")[1]
+    (change,) = schema_changes(schema_of(old), schema_of(interfaces(f"Literal['low', {value}]")[1]), 2)
+    advice = change.advice.removeprefix("write `").removesuffix("`").replace("…", f"'low', {value}")
+    assert interfaces(advice, 2)[1].described() == old.described()
+
+
 def test_without_source_only_a_plain_type_is_spelled_out(load: Load) -> None:
     module = load("""
 from dataclasses import make_dataclass
