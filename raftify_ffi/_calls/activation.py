@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from contextlib import suppress
+from typing import Final
 
 import msgspec
 from msgspec import msgpack
 
 from .._errors import ApplyError, FormatTooNew, InvalidArgument
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
+from .._model.status import LibraryFormat
 from .._model.watch import Plain
 from .._replicated.api.classes import LIBRARY, Description
 from .._replicated.formats import CARRY_OVER_FORMAT
 from .caller import Caller
 from .routes import call_prefix
+
+_POLL_INTERVAL_S: Final = 0.05
 
 
 async def check_activation(caller: Caller, version: int, timeout: Timeout, default: float) -> Timeout:
@@ -31,9 +36,29 @@ async def check_activation(caller: Caller, version: int, timeout: Timeout, defau
         with suppress(ApplyError, FormatTooNew, InvalidArgument, msgspec.DecodeError):
             description = msgpack.decode(await caller.answer(question, remaining(limit, begun)), type=Description)
 
-    if description is not None and description.obstacle and version == description.version + 1:
-        raise ApplyError(
-            f"version {description.version} stays active, and nothing was changed: {description.obstacle}",
-            committed=False,
-        )
+    if description is not None and version == description.version + 1:
+        obstacle = description.obstacle or await _wait_for_zones(caller, description, status.format, limit, begun)
+        if obstacle:
+            raise ApplyError(
+                f"version {description.version} stays active, and nothing was changed: {obstacle}", committed=False
+            )
     return timeout if timeout is DEFAULT else remaining(limit, begun)
+
+
+async def _wait_for_zones(
+    caller: Caller, description: Description, format: LibraryFormat | None, limit: float | None, begun: float
+) -> str:
+    """Waits for the library format in which a migration keeps time zones. Returns why it cannot be activated, or `""`."""
+    needed = description.zone_format
+    while format is not None and format.active < needed:
+        if older := sorted(member for member, supported in format.supported.items() if supported < needed):
+            return (
+                f"version {description.version + 1} may move times into a table, which keeps their named zones only "
+                f"from library format {needed} on; upgrade raftify_ffi on node {', '.join(map(str, older))} first"
+            )
+        if format.waiting_for or remaining(limit, begun) == 0:
+            break  # the leader reports a member that is down, or lacks the version
+
+        await asyncio.sleep(_POLL_INTERVAL_S)
+        format = (await caller.cluster_status(remaining(limit, begun))).format
+    return ""

@@ -138,6 +138,8 @@ class _Running(threading.local):
     on_access: Callable[[Any, str], None] | None = None
     #: The version that is being activated, from `KEPT_ROWS_FORMAT` on.
     keeps_rows_in: int | None = None
+    #: The library format in which rows are stored, or 0 outside of commands and activations (`codec/rows.py`).
+    row_format: int = 0
     #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
     assigned_tables: Any = None
     #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
@@ -156,6 +158,16 @@ def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)
     finally:
         RUNNING.changes = changes
+
+
+def without_node(function: Callable[..., T], *arguments: Any) -> T:
+    """Calls a method of an object that has no node. It stores rows as a new cluster would, unless a command calls it."""
+    outer = RUNNING.row_format
+    RUNNING.row_format = outer or NEWEST_FORMAT
+    try:
+        return function(*arguments)
+    finally:
+        RUNNING.row_format = outer
 
 
 def attributes_of(owner: object) -> dict[str, Any]:
@@ -195,7 +207,7 @@ class MomentAlone(Moment):
             self.index, self.now, self._entry = self.index + 1, max(self.now, time.time()), b""
             before, RUNNING.moment = RUNNING.moment, self
             try:
-                return state.__raftify_call__(function, arguments, named)
+                return without_node(state.__raftify_call__, function, arguments, named)
             finally:
                 self._entry, RUNNING.moment = None, before
 

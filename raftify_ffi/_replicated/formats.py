@@ -65,6 +65,8 @@ MIXED_SLOTS_FORMAT: Final = 8
 #: Every leader prices the pydantic models of a call, so a node that cannot decode them stops instead of rejecting it. Only
 #: classes with a command that takes a collection of models request this.
 PRICED_MODELS_FORMAT: Final = 9
+#: The rows of a table keep named time zones. Only classes whose rows can hold a `datetime` or a `time` request this.
+ZONED_ROW_FORMAT: Final = 9
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

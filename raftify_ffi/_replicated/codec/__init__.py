@@ -6,9 +6,9 @@
 - `type_syntax.py`: the parser of that text. `type_text.py`: the types that it describes.
 - `lossless.py` and `complete.py`: the values and the data that need no conversion. `records.py`: plain classes.
 - `coders.py`: msgspec's encoders and decoders, with models.
-- `values.py` and `result_encoder.py`: encoding and decoding. `validation.py`: validation of untrusted calls.
+- `values.py`, `result_encoder.py` and `rows.py`: encoding and decoding. `validation.py`: validation of untrusted calls.
 - `stored.py`: decoding that preserves stored values. `compare.py`: values changed by decoding.
-- `shapes.py`: the pieces of a large value. `zones.py`: time zones in snapshots.
+- `shapes.py`: the pieces of a large value. `zones.py`: stored time zones.
 - `since.py`, `additions.py` and `defaults.py`: `Since`. `added_values.py`: added enum and `Literal` values.
 - `widening.py`: conversion to wider types. `json_type.py`: `Json`. `table_types.py`: tables.
 """

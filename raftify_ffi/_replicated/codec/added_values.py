@@ -5,7 +5,7 @@ encoding, so an older version can only find it and reject it.
 from __future__ import annotations
 
 import typing
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -81,12 +81,14 @@ def added_values_in(kind: seen.Type) -> Iterator[AddedValue]:
                 yield AddedValue(version, value, name, path)
 
 
-def find_value(data: Any, values: Sequence[AddedValue]) -> tuple[AddedValue, str] | None:
+def find_value(
+    data: Any, values: Sequence[AddedValue], decode: Callable[[Any], Any] = msgpack.decode
+) -> tuple[AddedValue, str] | None:
     """Returns one of the values that the encoded data contains, and the error that a decoder without it would report."""
     if not values:
         return None
     try:
-        plain = msgpack.decode(data)
+        plain = decode(data)
     except (TypeError, ValueError, RecursionError, msgspec.MsgspecError):
         return None  # the typed decoder rejects it too
 

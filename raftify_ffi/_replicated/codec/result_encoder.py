@@ -1,4 +1,4 @@
-"""Encodes the results of methods, and the rows of tables."""
+"""Encodes the results of methods. `rows.py` extends this for the rows of tables."""
 
 from __future__ import annotations
 
@@ -75,14 +75,15 @@ class ResultEncoder:
             return None
         return data if is_unchanged else None
 
-    def _convert_exactly(self, value: Any, is_strict: bool) -> bytes:
+    def _convert_exactly(self, value: Any, is_strict: bool, may_have_sets: bool = True) -> bytes:
         # Only queries may return numpy's numbers. A command that returns one fails, and old entries must
         # replay to that result.
         encode = encoder(models=self._kind.models, numpy=bool(RUNNING.asks))
         data, decoded = self._codec.round_trip(value, keep_ints=False, encoder=encode)
 
         if not identical(value, decoded):
-            self._reject_undeclared_sets(value)
+            if may_have_sets:
+                self._reject_undeclared_sets(value)
             lost = loss(value, decoded)
             if lost and is_strict:
                 raise TypeError(f"it contains {lost}")

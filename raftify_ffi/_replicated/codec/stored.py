@@ -30,9 +30,14 @@ _REAL_CLASS_ATTRIBUTE: Final = "__stands_in_for__"
 
 
 class StoredDecoder:
-    """Decodes bytes that the ordinary decoder has already validated."""
+    """Decodes bytes that the ordinary decoder has already validated. With `fills_structs`, a field that a Struct's data
+    lacks gets its default instead of `UNSET`.
+    """
 
-    def __init__(self, annotation: Any, encode: Callable[[Any], bytes], keep_ints: bool) -> None:
+    def __init__(
+        self, annotation: Any, encode: Callable[[Any], bytes], keep_ints: bool, *, fills_structs: bool = False
+    ) -> None:
+        self._fills_structs = fills_structs
         self._encode = encode
         self._keep_ints = keep_ints
         self._type = stand_in = self._stand_in(type_info(annotation))
@@ -88,6 +93,8 @@ class StoredDecoder:
             return construct(cls, dict(zip((*(field_names(cls) or ()), UNSET_KEY), values)))
 
         stored = {name: getattr(record, name) for name in field_names(cls) or ()}
+        if self._fills_structs:
+            stored = {name: value for name, value in stored.items() if value is not msgspec.UNSET}
         fields = {name: self._build(value) for name, value in stored.items()}
         if not hasattr(cls, "__post_init__"):
             return construct(cls, fields)

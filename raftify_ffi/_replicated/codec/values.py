@@ -24,7 +24,6 @@ from .coders import Encode, decoder, encoder
 from .complete import CompletenessCheck
 from .lossless import LosslessEncoder
 from .stored import StoredDecoder
-from .type_info import type_info
 from .validation import contents
 from .zones import decode_with_zones, has_zones, with_zone
 
@@ -61,7 +60,7 @@ class Codec:
         try:
             return read(data)
         except msgspec.ValidationError:
-            return read(strip(data, unknown_items_in(type_info(self._kind.annotation))))
+            return read(strip(data, unknown_items_in(self._kind.info)))
 
     def _read_ints(self, data: Any) -> Any:
         try:

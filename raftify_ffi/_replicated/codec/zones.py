@@ -1,4 +1,4 @@
-"""Stores the time zones of `datetime` and `time` values in snapshots.
+"""Stores the time zones of `datetime` and `time` values in snapshots and in the rows of tables.
 
 The ordinary encoding keeps only a UTC offset in whole minutes. A value that has more is written as a MessagePack
 extension. Otherwise a restarted node would compute other times than the rest, for example across a daylight saving change.
@@ -7,7 +7,9 @@ extension. Otherwise a restarted node would compute other times than the rest, f
 from __future__ import annotations
 
 import os
+import pickle
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, time, timedelta, timezone, tzinfo
 from importlib import import_module
@@ -25,6 +27,10 @@ _CODES: Final[dict[Any, int]] = {datetime: 1, time: 2}
 _CLASSES: Final = {code: cls for cls, code in _CODES.items()}
 _MINUTE: Final = timedelta(minutes=1)
 _MICROSECOND: Final = timedelta(microseconds=1)
+
+
+class MissingZone(ValueError):
+    """This machine lacks a zone that is stored."""
 
 
 class _LibraryZone(msgspec.Struct):
@@ -47,9 +53,33 @@ class _Zoned(msgspec.Struct, array_like=True):
     zone: str | _LibraryZone | tuple[int, str] | None
 
 
+_decode_extension: Final = msgpack.Decoder(_Zoned).decode
+
+
 def has_zones(value: Any) -> bool:
     """Whether the value contains a time that needs the extension."""
     return any(kind in _CODES and any(map(_needs_extension, found)) for kind, found in contents(value))
+
+
+def has_named_zones(groups: Iterable[tuple[type, list[Any]]]) -> bool:
+    """Whether the `contents` of a value have a time that needs the extension for a zone of the time zone database."""
+    return any(kind in _CODES and any(map(_has_named_zone, found)) for kind, found in groups)
+
+
+def _has_named_zone(value: datetime | time) -> bool:
+    zone = value.tzinfo
+    if zone is None or type(zone) is timezone:
+        return False
+    return _needs_extension(value) and _named(zone) is not None and not _is_from_file(zone)
+
+
+def _is_from_file(zone: tzinfo) -> bool:
+    """The key of a zone from `ZoneInfo.from_file` is only a label. That is why such a zone cannot be pickled."""
+    try:
+        zone.__reduce__()
+    except pickle.PicklingError:
+        return True
+    return False
 
 
 def _needs_extension(value: datetime | time) -> bool:
@@ -88,15 +118,35 @@ def with_zone(value: datetime | time) -> Replacement | None:
     return Replacement(msgpack.Ext(_CODES[type(value)], msgpack.encode(stored)))
 
 
+def with_named_zone(value: datetime | time) -> Replacement | None:
+    """Like `with_zone`, but only for a zone of the time zone database."""
+    return with_zone(value) if _has_named_zone(value) else None
+
+
 def decode_with_zones(data: Any) -> Any:
     """Decodes data without its declared type. Each extension becomes a `datetime` or a `time`."""
     return msgpack.decode(data, ext_hook=_from_extension)
 
 
+def decode_if_zoned(data: Any) -> Any:
+    """Like `decode_with_zones`, but returns None if the data has no extension, or cannot be decoded without its type."""
+    times = []
+
+    def from_extension(code: int, contents: memoryview) -> datetime | time:
+        times.append(_from_extension(code, contents))
+        return times[-1]
+
+    try:
+        plain = msgpack.decode(data, ext_hook=from_extension)
+    except (TypeError, msgspec.DecodeError):
+        return None
+    return plain if times else None
+
+
 def _from_extension(code: int, data: memoryview) -> datetime | time:
     if code not in _CLASSES:
         raise ValueError(f"unknown MessagePack extension {code}")
-    stored = msgpack.decode(data, type=_Zoned)
+    stored = _decode_extension(data)
     value: datetime | time = _CLASSES[code].fromisoformat(stored.local)
     return value.replace(tzinfo=None if stored.zone is None else _zone(stored.zone), fold=stored.fold)
 
@@ -115,7 +165,7 @@ def _zone(stored: str | _LibraryZone | tuple[int, str]) -> tzinfo:
         else:
             zone = import_module("dateutil.tz").gettz(key)
     if zone is None:
-        raise ValueError(
+        raise MissingZone(
             f"the state uses the time zone {key!r}, which this machine does not have; install or update {package}"
         )
     return zone

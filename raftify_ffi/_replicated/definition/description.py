@@ -62,6 +62,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     later_methods: dict[str, int] = {}
     #: Why the next version must not be activated.
     obstacle: str = ""
+    #: The library format without which that activation would lose time zones, if there is one.
+    zone_format: int = 0
 
 
 def base_names(cls: type[Any]) -> list[str]:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ..._util.module_origins import is_standard
-from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone, attributes_of
+from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone, attributes_of, without_node
 from .interface import ALARM_HANDLER
 from .methods import ACTIVATION_VERSION
 from .transactions import NO_LIMIT, run_unchecked
@@ -59,6 +59,11 @@ def _wrapper_of(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
             return state.raft._bound(function, state)(*arguments, **named)
 
         call = functools.partial(function, state, *arguments, **named)
+        if name not in _CONSTRUCTORS:
+            return without_node(run_transaction, state, call)
+        return run_transaction(state, call)
+
+    def run_transaction(state: Any, call: Callable[[], Any]) -> Any:
         if name in _CONSTRUCTORS or name == _UPGRADE:  # they fill a new object, whose fields a node may yet convert
             return run_unchecked(name, state, call, is_migration=name == _UPGRADE)
         where = f"{type(state).__name__}.{name}"

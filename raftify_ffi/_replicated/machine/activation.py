@@ -23,12 +23,13 @@ from ..definition.hashes import undecorated_by_hash
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import Replicated
 from ..definition.upgrades import has_upgrade
-from ..formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
+from ..formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT, ZONED_ROW_FORMAT
 from ..size.estimate import StateSize
 from ..snapshot.read_back import ReadBack
 from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
+from ..versions.requested_format import may_move_zones_to_rows
 from .class_facts import ClassFacts
 from .host import MachineHost
 from .next_state import NextState, replace_attributes, stays_active
@@ -93,6 +94,12 @@ class Activation:
         if obstacle := machine.facts.obstacles.get(version):
             return obstacle
         return machine.node_host.code_checks.obstacle_to(version)
+
+    def zone_format_of_next_version(self) -> int:
+        """Returns the library format without which the next activation could lose time zones, or 0."""
+        old = self._machine.interface
+        new = self._machine.interfaces.get(old.version + 1)
+        return ZONED_ROW_FORMAT if new is not None and may_move_zones_to_rows(old, new) else 0
 
     async def advance_to(self, version: int, index: int) -> None:
         """Activates each version up to this one, at the entry with this index."""

@@ -21,6 +21,7 @@ from msgspec import msgpack
 from ..._util.collector import untracked, untracked_chunks
 from ..codec.annotations import analyze_type
 from ..codec.shapes import Items, Record, Shape
+from ..codec.widening import unchanged
 from ..definition.layout import Field
 from ..formats import SPLIT_VALUE_FORMAT
 from .columns import Build, Columns, TooLarge
@@ -67,10 +68,13 @@ def capture(read_back: ReadBack, field: Field, state: Any, *, with_packed_rows: 
     later = _Writer(read_back, field, None)
     prefix = (b"\x92" + msgpack.encode(field.name),)
     levels = field.depth + (field.own.container is not None)
+    rows = partial(later.rows, field.shape, prefix=prefix, levels=levels)
     if field.is_packed and not with_packed_rows:
-        return _empty_tables(field, state, lambda piece: later.rows(field.shape, piece, prefix, levels))
+        return _empty_tables(field, state, rows)
+    if read_back.is_initial and field.is_packed and (table := field.table) is not None and table.has_times:
+        return _converted(field, state, rows, table.without_zones)
     if field.converted:
-        return _converted(field, state, lambda piece: later.rows(field.shape, piece, prefix, levels))
+        return _converted(field, state, rows)
     value = value_of(interface.cls.__name__, field, state.__dict__, field.above)
     return _Writer(read_back, field, later).rows(field.shape, value, prefix, levels)
 
@@ -83,17 +87,19 @@ def _empty_tables(field: Field, state: Any, rows: Callable[[Any], Iterator[Job]]
         yield chunks_of(rows(nested(keys, {})))
 
 
-def _converted(field: Field, state: Any, rows: Callable[[Any], Iterator[Job]]) -> Iterator[Job]:
+def _converted(
+    field: Field, state: Any, rows: Callable[[Any], Iterator[Job]], convert: Callable[[Any], Any] = unchanged
+) -> Iterator[Job]:
     """Captures a field that is held in another form. An empty container, or dict of parts, still gets a row."""
     for keys, owner in owners(state, field.above):
         if owner is None:
             yield chunks_of(rows(nested(keys, {})))
         else:
-            yield from _converted_in(field, owner, keys, rows)
+            yield from _converted_in(field, owner, keys, rows, convert)
 
 
 def _converted_in(
-    field: Field, owner: Any, keys: tuple[Any, ...], rows: Callable[[Any], Iterator[Job]]
+    field: Field, owner: Any, keys: tuple[Any, ...], rows: Callable[[Any], Iterator[Job]], convert: Callable[[Any], Any]
 ) -> Iterator[Job]:
     is_empty = True
 
@@ -102,7 +108,7 @@ def _converted_in(
         for piece in pieces:
             if piece or field.own.container is None:
                 is_empty = False
-                yield from chunks_of(rows(nested(keys, piece)))
+                yield from chunks_of(rows(nested(keys, convert(piece))))
             yield b""
 
     def empty_row() -> Iterator[bytes]:

@@ -18,11 +18,12 @@ from ..codec.coders import encoder
 from ..codec.compare import field_names
 from ..codec.defaults import is_constant_factory
 from ..codec.records import is_only_data
-from ..codec.result_encoder import ResultEncoder
+from ..codec.rows import RowEncoder, row_decoder
 from ..codec.same_encoding import has_same_encoding
 from ..codec.stepwise import Steps
 from ..codec.table_types import TableBacked
-from ..codec.values import Codec
+from ..codec.validation import contents
+from ..codec.zones import decode_with_zones, has_named_zones
 from ..context import RUNNING, outside_transaction
 from ..formats import INACTIVE_ROW_FIELD_FORMAT
 from .byte_table import ByteTable
@@ -56,11 +57,13 @@ class TableType:
         self.as_dict: Any = dict[arguments]  # type: ignore[valid-type,misc]
         #: Whether the rows contain a dataclass or a Struct.
         self.has_objects = any(field_names(cls) is not None for _, cls in self._value.classes)
+        #: Whether they contain a `datetime` or a `time`.
+        self.has_times = self._value.times
         self.has_mutable_rows = not self._value.fixed
-        self._encode = ResultEncoder(self._value).encode
+        self._encode = RowEncoder(self._value).encode
         self._encode_unchecked = encoder(models=self._value.models)
         #: Values that were stored in an older class version lack the fields that were added since.
-        self.decode = Codec(kind_at(self._value, 0)).read_result
+        self.decode = row_decoder(where, kind_at(self._value, 0))
         self._decode = self.decode
         #: The defaults of those fields in the code, and the other ones that a state has recorded for them, if any.
         self.row_defaults = [one.default for one in self._value.additions]
@@ -110,10 +113,15 @@ class TableType:
             RUNNING.drafts = drafts
 
         later_values = [one for one in self._value.added_values if one.version > drafts.version]
-        if found := find_value(data, later_values):
+        if found := find_value(data, later_values, decode_with_zones):
             later, _ = found
             raise ValueError(f"{later.name} cannot be stored until version {later.version} is active")
         return strip(data, [one for one in self._value.additions if one.version > drafts.version])
+
+    def without_zones(self, piece: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        """Returns encoded rows for an initial state, which members on every release must be able to read."""
+        rows = {key: self.decode(data) for key, data in piece.items()}
+        return piece | {key: self.encode(row) for key, row in rows.items() if has_named_zones(contents(row))}
 
     def reads_values_of(self, other: TableType) -> bool:
         """Returns whether a table of the other type can be copied without converting its entries."""

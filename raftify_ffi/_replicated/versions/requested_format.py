@@ -22,6 +22,7 @@ from ..formats import (
     NO_FORMAT,
     PRICED_MODELS_FORMAT,
     TOUCHED_FIELDS_FORMAT,
+    ZONED_ROW_FORMAT,
 )
 from ..table.typed import Table
 from .class_checks import warnings_of
@@ -38,6 +39,8 @@ def requested_format(cls: type[Any]) -> int:
         marked.add(EXTRA_TYPES_UPGRADE_FORMAT)
     if any(needs_carry_over(old, new) for old, new in pairwise(versions)):
         marked.add(CARRY_OVER_FORMAT)
+    if any(map(has_times_in_rows, versions)):
+        marked.add(ZONED_ROW_FORMAT)
     return max({CLASS_FORMAT, *marked} - {NO_FORMAT})
 
 
@@ -49,7 +52,9 @@ def activation_formats(cls: type[Any]) -> dict[int, int]:
         only_carries_over = old.cls is not new.cls and not has_upgrade(new.cls)
         may_convert_tables = old.cls is not new.cls and _table_types(old) != _table_types(new)
         is_atomic_migration = old.cls is not new.cls and new.is_atomic  # older formats cannot undo `upgrade`
-        if (
+        if may_move_zones_to_rows(old, new):
+            formats[new.version] = ZONED_ROW_FORMAT
+        elif (
             new.has_hooks
             or only_carries_over
             or may_convert_tables
@@ -66,6 +71,17 @@ def activation_obstacles(cls: type[Any]) -> dict[int, str]:
     """Maps each version that must not be activated to the reason."""
     versions = [interface for _, interface in sorted(versions_of(cls).items())]
     return {new.version: text for old, new in pairwise(versions) if (text := next(obstacles(old, new), ""))}
+
+
+def has_times_in_rows(interface: Interface) -> bool:
+    return any(field.table.has_times for field in interface.fields.values() if field.table)
+
+
+def may_move_zones_to_rows(old: Interface, new: Interface) -> bool:
+    """Whether an activation before `ZONED_ROW_FORMAT` could drop the named zones that the state has."""
+    can_move_data = old.cls is not new.cls or new.has_hooks
+    may_have_zones = any(field.own.times for field in old.fields.values() if field.table is None)
+    return can_move_data and may_have_zones and has_times_in_rows(new)
 
 
 def _table_types(interface: Interface) -> dict[str, Any]:

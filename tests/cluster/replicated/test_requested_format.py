@@ -39,6 +39,7 @@ OPTIONAL = (
     "NAN_ALARM_FORMAT",
     "PRICED_MODELS_FORMAT",
     "STRICT_DURATION_FORMAT",
+    "ZONED_ROW_FORMAT",
 )
 PACKAGE = Path(raftify_ffi.__file__).parent
 

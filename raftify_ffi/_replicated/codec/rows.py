@@ -1,0 +1,106 @@
+"""Encodes and decodes the rows of tables. They are encoded like results, except that they may keep named time zones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from ..._apply.faults import LocalFault
+from ..._util.canonical import SETS, encode, ordered
+from ..context import RUNNING
+from ..formats import ZONED_ROW_FORMAT
+from .additions import fill
+from .annotations import Kind
+from .compare import loss
+from .result_encoder import ResultEncoder
+from .stored import StoredDecoder
+from .validation import contents
+from .values import Codec
+from .zones import MissingZone, decode_if_zoned, decode_with_zones, has_named_zones, with_named_zone
+
+
+def keeps_zones() -> bool:
+    """Whether a row that this thread stores now keeps its named zones."""
+    return RUNNING.row_format >= ZONED_ROW_FORMAT
+
+
+class RowEncoder(ResultEncoder):
+    """A row without a named zone has the same bytes in every library format."""
+
+    def __init__(self, kind: Kind) -> None:
+        super().__init__(kind)
+        self._zoned = _ZonedDecoder(kind)
+
+    def _convert_exactly(self, value: Any, is_strict: bool, may_have_sets: bool = True) -> bytes:
+        if not (self._kind.times and keeps_zones()):
+            return super()._convert_exactly(value, is_strict, may_have_sets)
+
+        found = list(contents(value, self._kind.models))  # one walk finds both zones and sets
+        if has_named_zones(found):
+            # The ordinary encoding reports an invalid value.
+            with suppress(TypeError, ValueError, msgspec.MsgspecError):
+                return self._convert_with_zones(value)
+        return super()._convert_exactly(value, is_strict, any(kind in SETS for kind, _ in found))
+
+    def _convert_with_zones(self, value: Any) -> bytes:
+        self._reject_undeclared_sets(value)
+        self._codec.round_trip(value, keep_ints=False)  # only this decoder checks constraints
+
+        decoded = self._zoned.convert(decode_with_zones(self._encode_zones(value)))
+        if lost := loss(value, decoded):
+            raise TypeError(f"it contains {lost}")
+        return self._encode_zones(decoded)
+
+    def _encode_zones(self, value: Any) -> bytes:
+        return encode(ordered(value, digits=True, offsets=True, times=with_named_zone, models=self._kind.models))
+
+
+class _ZonedDecoder:
+    """Converts a row that has been decoded without its type, as `Codec.read_result` would have."""
+
+    def __init__(self, kind: Kind) -> None:
+        self._kind = kind
+        self._decoder: StoredDecoder | None = None
+
+    def convert(self, plain: Any) -> Any:
+        if not (self._kind.hooks or self._kind.models):
+            with suppress(msgspec.ValidationError):  # an int beyond 64 bits is stored as text
+                return msgspec.convert(plain, self._kind.annotation)
+
+        if self._decoder is None:
+            encode_field = Codec(self._kind._replace(hidden=())).encode
+            self._decoder = StoredDecoder(self._kind.annotation, encode_field, keep_ints=False, fills_structs=True)
+        return self._decoder.convert(plain)
+
+
+def row_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
+    """Returns the decoder of a table's rows. `kind` hides the fields that older rows may lack."""
+    read = Codec(kind).read_result
+    if not kind.times:
+        return read
+
+    zoned = _ZonedDecoder(kind)
+    defaults = [one.default for one in kind.hidden]
+
+    def decode(data: bytes) -> Any:
+        try:
+            return read(data)
+        except msgspec.ValidationError:
+            plain = _decode_untyped(where, fill(data, defaults))
+            if plain is None:
+                raise
+        return zoned.convert(plain)
+
+    return decode
+
+
+def _decode_untyped(where: str, data: bytes) -> Any:
+    """Returns None unless the row has a zone."""
+    try:
+        return decode_if_zoned(data)
+    except MissingZone as error:
+        # Other nodes can read this row, so the error must not become the outcome of a command.
+        raise LocalFault(f"cannot read a row of {where}: {error}") from None
