@@ -67,6 +67,9 @@ MIXED_SLOTS_FORMAT: Final = 8
 PRICED_MODELS_FORMAT: Final = 9
 #: The rows of a table keep named time zones. Only classes whose rows can hold a `datetime` or a `time` request this.
 ZONED_ROW_FORMAT: Final = 9
+#: A model in the state may hold a default outside its field's type, or lack its type arguments (`codec/exact_models.py`).
+#: Only classes with such a model outside their tables request this.
+EXACT_MODEL_FORMAT: Final = 9
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

@@ -36,10 +36,15 @@ def _extension_of(value: object) -> msgspec.msgpack.Ext:
 #: Encodes the result of `ordered`.
 encode: Final = msgspec.msgpack.Encoder(enc_hook=_extension_of).encode
 _ReplaceTime = Callable[[datetime | time], Replacement | None]
+_ModelEntries = Callable[[Any], dict[str, Any]]
 
 
 def ordered(
-    value: Any, digits: bool = False, offsets: bool = False, times: _ReplaceTime | None = None, models: bool = False
+    value: Any,
+    digits: bool = False,
+    offsets: bool = False,
+    times: _ReplaceTime | None = None,
+    models: bool | _ModelEntries = False,
 ) -> Any:
     """Returns the value with each set replaced by a list, sorted by the encoded bytes of its items.
 
@@ -47,7 +52,8 @@ def ordered(
 
     With `digits`, an integer outside MessagePack's range becomes a decimal string. With `offsets`, a datetime that is
     not in UTC becomes an ISO 8601 string, because a MessagePack timestamp has no UTC offset. `times` may choose another
-    encoding for each datetime and time. With `models`, a pydantic model becomes the dict that stands for it.
+    encoding for each datetime and time. With `models`, a pydantic model becomes the dict that stands for it. It
+    may also be the function that returns this dict.
     """
     kind = type(value)
     changed: Any
@@ -80,7 +86,8 @@ def ordered(
             object.__setattr__(changed, field.name, ordered(getattr(value, field.name), digits, offsets, times, models))
         return changed
     if models and is_model(kind):
-        return ordered(stored_entries(value), digits, offsets, times, models)
+        entries = stored_entries(value) if models is True else models(value)
+        return ordered(entries, digits, offsets, times, models)
     return value
 
 

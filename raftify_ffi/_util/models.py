@@ -28,6 +28,12 @@ def _sorted_names(cls: Any) -> tuple[str, ...]:
     return tuple(sorted(cls.model_fields))
 
 
+def generic_origin(cls: Any) -> Any:
+    """Returns `Page` for the model `Page[str]`, and any other class as it is."""
+    metadata = getattr(cls, "__pydantic_generic_metadata__", None)
+    return (metadata and metadata["origin"]) or cls
+
+
 def unset_names(model: Any) -> list[str]:
     """Returns the sorted names of the fields that are not in `model_fields_set`."""
     cls: Any = type(model)

@@ -45,6 +45,10 @@ class ClassHost(MachineHost):
     def repair_index(self) -> int:
         return self._native.repair_index()
 
+    def active_format(self) -> int:
+        format = self._node.status().format
+        return 1 if format is None else format.active
+
     async def activated_hash(self, index: int) -> str:
         """Waits for the status, which may lag behind the store's request."""
         try:

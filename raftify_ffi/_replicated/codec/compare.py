@@ -23,7 +23,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
-from ..._util.models import is_model, undeclared_attributes
+from ..._util.models import generic_origin, is_model, undeclared_attributes
 from ..._util.numpy_numbers import encode_numpy, without_numpy
 from .defaults import is_constant_factory
 from .model_fields import model_fields
@@ -210,7 +210,7 @@ class _Walk:
 
     def compare(self, value: Any, decoded: Any) -> Iterator[str]:
         value = value.copy() if isinstance(value, UnpackedTable) else without_numpy(value)
-        if type(value) is not type(decoded) and (self._exact or _loses_its_class(value, decoded)):
+        if _has_other_class(value, decoded) and (self._exact or _loses_its_class(value, decoded)):
             yield _changed(value, decoded)
         elif (decoded_entries := _entries(decoded)) is not None and (entries := _entries(value)) is not None:
             if isinstance(value, dict) and isinstance(decoded, dict) and len(value) == len(decoded):
@@ -320,6 +320,11 @@ def _is_default(record: Any, name: Any, value: Any) -> bool:
         for field in fields
         if field.name == name
     )
+
+
+def _has_other_class(value: Any, decoded: Any) -> bool:
+    """A model with other type arguments than the declared ones, such as `Page[Any]`, is restored as `Page`."""
+    return type(value) is not type(decoded) and generic_origin(type(value)) is not type(decoded)
 
 
 def _loses_its_class(value: Any, decoded: Any) -> bool:

@@ -10,10 +10,12 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from ..._util.models import UNSET_KEY, unset_names
+from ..._util.models import UNSET_KEY, generic_origin, unset_names
 from .annotations import Kind, analyze_type
-from .compare import has_extra_attributes
+from .compare import has_extra_attributes, is_model_class
+from .exact_models import ExactModels
 from .json_type import JsonType, json_type
+from .model_marks import DEFAULTS_KEY, MARK_TYPES
 from .type_info import ModelType, annotation_of, bare, constraints, type_info
 from .values import Codec
 
@@ -67,6 +69,10 @@ class Shape:
         return Codec(self.kind)
 
     @cached_property
+    def exact_models(self) -> ExactModels:
+        return ExactModels(self.kind)
+
+    @cached_property
     def _members(self) -> dict[type, Any]:
         """The members of the union, or the type itself, by the class of their values."""
         info = bare(type_info(self.kind.annotation))
@@ -111,9 +117,13 @@ class Shape:
             self._items[cls] = Items(key, value, batch, fixed, cls in (dict, list, set) and not constraints(info))
         return None if info is None else self._items.get(cls)
 
-    def record(self, value: Any) -> Record | None:
+    def record(self, value: Any, keeps_models: bool = False) -> Record | None:
+        """With `keeps_models`, a model has the marks of `exact_models.py`."""
         cls = type(value)
+        marks = self.exact_models.marks_of(value) if keeps_models and is_model_class(cls) else {}
         info = self._members.get(cls)
+        if marks and info is None:
+            info = next((one for key, one in self._members.items() if generic_origin(key) is generic_origin(cls)), None)
         declared_class = typing.get_origin(getattr(info, "cls", None)) or getattr(info, "cls", None)
         hidden = {one.attribute for one in self.kind.hidden if one.cls is declared_class}
         if isinstance(info, (seen.TupleType, seen.NamedTupleType)):
@@ -130,7 +140,7 @@ class Shape:
             return Record(True, [(msgpack.encode(key), self._shape_of(declared[key]), value[key]) for key in keys])
         if not isinstance(info, (seen.DataclassType, seen.StructType)):
             return None
-        active = [one for one in info.fields if one.name not in hidden]
+        active = [one for one in info.fields if one.name not in hidden and one.name not in marks.get(DEFAULTS_KEY, ())]
         fields = [(one.encode_name, self._shape_of(one.type), getattr(value, one.name, _UNSET)) for one in active]
         # `__post_init__` may derive other attributes, which the caller must verify.
         has_strays = not hasattr(cls, "__post_init__") and has_extra_attributes(cls, [value])
@@ -143,6 +153,7 @@ class Shape:
                 return None
             if unset := [name for name in unset_names(value) if name not in hidden]:
                 fields.append((UNSET_KEY, self._shape_of(_NAMES), unset))
+            fields += [(key, self._shape_of(_MARKS[key]), mark) for key, mark in marks.items()]
         is_map = not getattr(info, "array_like", False)
         named = [(msgpack.encode(name) if is_map else b"", shape, item) for name, shape, item in fields]
         return Record(is_map, named, {one.name: self._shape_of(one.type) for one in active})
@@ -150,3 +161,4 @@ class Shape:
 
 _UNSET: Final[Any] = msgspec.UNSET
 _NAMES: Final = seen.ListType(seen.StrType())
+_MARKS: Final = {key: seen.type_info(annotation) for key, annotation in MARK_TYPES.items()}

@@ -19,9 +19,10 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from ..._util.models import UNSET_KEY, new_model
+from ..._util.models import UNSET_KEY, generic_origin, new_model
 from .compare import field_names, is_model_class
 from .model_fields import model_fields
+from .model_marks import MARK_TYPES
 from .type_info import ModelType, bare, rebuilt, type_info
 from .type_text import typed_dict
 
@@ -31,13 +32,20 @@ _REAL_CLASS_ATTRIBUTE: Final = "__stands_in_for__"
 
 class StoredDecoder:
     """Decodes bytes that the ordinary decoder has already validated. With `fills_structs`, a field that a Struct's data
-    lacks gets its default instead of `UNSET`.
+    lacks gets its default instead of `UNSET`. With `restore_default`, it reads the marks of models (`model_marks.py`).
     """
 
     def __init__(
-        self, annotation: Any, encode: Callable[[Any], bytes], keep_ints: bool, *, fills_structs: bool = False
+        self,
+        annotation: Any,
+        encode: Callable[[Any], bytes],
+        keep_ints: bool,
+        *,
+        fills_structs: bool = False,
+        restore_default: Callable[[Any, str, bytes], Any] | None = None,
     ) -> None:
         self._fills_structs = fills_structs
+        self._restore_default = restore_default
         self._encode = encode
         self._keep_ints = keep_ints
         self._type = stand_in = self._stand_in(type_info(annotation))
@@ -72,7 +80,10 @@ class StoredDecoder:
         if isinstance(kind, seen.TypedDictType):
             return typed_dict("Record", {one.name: self._stand_in(one.type) for one in kind.fields}, total=False)
         cls = typing.get_origin(kind.cls) or kind.cls
-        stand_in = _record_like(kind, cls, {one.name: self._stand_in(one.type) for one in kind.fields})
+        annotations = {one.name: self._stand_in(one.type) for one in kind.fields}
+        if isinstance(kind, ModelType) and self._restore_default is not None:
+            annotations |= MARK_TYPES
+        stand_in = _record_like(kind, cls, annotations)
         setattr(stand_in, _REAL_CLASS_ATTRIBUTE, cls)
         return stand_in
 
@@ -89,8 +100,7 @@ class StoredDecoder:
         if isinstance(record, tuple):
             return tuple.__new__(cls, map(self._build, record))
         if is_model_class(cls):
-            values = map(self._build, msgspec.structs.astuple(record))
-            return construct(cls, dict(zip((*(field_names(cls) or ()), UNSET_KEY), values)))
+            return self._build_model(cls, record)
 
         stored = {name: getattr(record, name) for name in field_names(cls) or ()}
         if self._fills_structs:
@@ -107,6 +117,19 @@ class StoredDecoder:
             if not self._encodes_to(getattr(built, name), data):
                 set_field(built, name, self._build(stored[name]))
         return built
+
+    def _build_model(self, cls: Any, record: Any) -> Any:
+        names = field_names(cls) or ()
+        *values, unset = map(self._build, msgspec.structs.astuple(record))
+        fields = dict(zip(names, values)) | {UNSET_KEY: unset}
+        if self._restore_default is None:
+            return construct(cls, fields)
+
+        defaults, is_generic = values[len(names) :]
+        for name, data in (defaults or {}).items():
+            if name in names:  # otherwise a later version of the class has added it
+                fields[name] = self._restore_default(cls, name, data)
+        return construct(generic_origin(cls) if is_generic else cls, fields)
 
     def _encodes_to(self, value: Any, data: bytes) -> bool:
         try:

@@ -6,10 +6,11 @@ lossless (`lossless.py`) is therefore decoded again with its annotation before i
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -20,10 +21,13 @@ from ..formats import EXACT_VALUE_FORMAT
 from .added_values import find_value
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
-from .coders import Encode, decoder, encoder
+from .coders import Decode, Encode, decoder, encoder
 from .complete import CompletenessCheck
+from .defaults import constant_default, encode_default
 from .lossless import LosslessEncoder
+from .model_marks import may_have_marks
 from .stored import StoredDecoder
+from .type_info import annotation_of, type_info
 from .validation import contents
 from .zones import decode_with_zones, has_zones, with_zone
 
@@ -31,7 +35,18 @@ from .zones import decode_with_zones, has_zones, with_zone
 class Codec:
     """Encodes and decodes the values of one type."""
 
-    __slots__ = ("_encode", "_kind", "_lenient", "_stored", "_strict", "is_complete", "lossless", "read", "read_result")
+    __slots__ = (
+        "_encode",
+        "_kind",
+        "_lenient",
+        "_marked",
+        "_stored",
+        "_strict",
+        "is_complete",
+        "lossless",
+        "read",
+        "read_result",
+    )
 
     #: Decodes input: values are converted to their declared types, and `__post_init__` may change them.
     read: Callable[[Any], Any]
@@ -47,6 +62,7 @@ class Codec:
         self._lenient = decoder(kind.annotation, kind.info, strict=False)
         self._encode = encoder(models=kind.models)
         self._stored: dict[bool, StoredDecoder] = {}
+        self._marked: StoredDecoder | None = None
         self.lossless = LosslessEncoder(kind.annotation, kind.info, [kind])
         self.is_complete = CompletenessCheck(kind.info).is_complete
 
@@ -70,6 +86,8 @@ class Codec:
 
     def restore(self, data: Any) -> Any:
         """Decodes a piece of a snapshot to exactly the value that was encoded."""
+        if self._kind.models and may_have_marks(data):
+            return self._restore_marked(data)
         try:
             decoded = self.read(data)
         except msgspec.ValidationError:
@@ -77,6 +95,15 @@ class Codec:
                 raise
             return self._stored_decoder(keep_ints=True).convert(plain)
         return self._as_stored(data, decoded, keep_ints=True)
+
+    def _restore_marked(self, data: Any) -> Any:
+        if self._marked is None:
+            annotation = self._kind.annotation
+            self._marked = StoredDecoder(annotation, self.encode, keep_ints=True, restore_default=_restore_default)
+        try:
+            return self._marked.decode(data)
+        except msgspec.ValidationError:
+            return self._marked.convert(decode_with_zones(data))
 
     def _read_stored(self, data: Any) -> Any:
         return self._as_stored(data, self.read(data), keep_ints=False)
@@ -201,6 +228,30 @@ class _OlderCodec(Codec):
     def round_trip(self, value: Any, keep_ints: bool, encoder: Encode | None = None) -> tuple[bytes, Any]:
         data, decoded = self._newest.round_trip(value, keep_ints, encoder)
         return strip(data, self._kind.hidden), decoded
+
+
+def _restore_default(cls: Any, name: str, data: bytes) -> Any:
+    """Returns the value of a model's field that held its default, which a later release may have changed."""
+    field, encoded = _default_of(cls, name)
+    default = constant_default(field.default, field.default_factory)
+    if data != encoded:
+        with suppress(msgspec.ValidationError):
+            return _decoder_of_field(cls, name)(data)
+    return msgspec.msgpack.decode(data) if encoded is None else copy.deepcopy(default)
+
+
+@lru_cache(maxsize=1024)
+def _default_of(cls: Any, name: str) -> tuple[Any, bytes | None]:
+    """Returns a model's field, and its encoded default if that is constant."""
+    model: Any = type_info(cls)
+    field = next(one for one in model.fields if one.name == name)
+    return field, encode_default(constant_default(field.default, field.default_factory))
+
+
+@lru_cache(maxsize=1024)
+def _decoder_of_field(cls: Any, name: str) -> Decode:
+    field, _ = _default_of(cls, name)
+    return decoder(annotation_of(field.type), field.type)
 
 
 def types_in(value: Any, enters_models: bool = True) -> set[type]:

@@ -10,7 +10,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as seen
 
-from ..._util.models import UNSET_KEY, is_model, unset_names
+from ..._util.models import UNSET_KEY, generic_origin, is_model, unset_names
+from ..context import RUNNING
+from ..formats import EXACT_MODEL_FORMAT
 from .additions import marked_fields
 from .defaults import is_constant_factory
 from .stepwise import Convert, Steps, Stepwise, convert_entries, converted, converted_items
@@ -65,8 +67,18 @@ def _widening(old: seen.Type, new: seen.Type) -> Convert | None:
     if len(conversions) == 1:
         return conversions.pop()
     if any(isinstance(one, Stepwise) for one in conversions):
-        return Stepwise(lambda value: converted(by_class.get(type(value), unchanged), value))
-    return lambda value: by_class.get(type(value), unchanged)(value)
+        return Stepwise(lambda value: converted(_conversion_of(value, by_class), value))
+    return lambda value: _conversion_of(value, by_class)(value)
+
+
+def _conversion_of(value: Any, by_class: dict[type, Convert]) -> Convert:
+    """Selects the member of a union. A model may lack its type arguments."""
+    if (convert := by_class.get(type(value))) is not None:
+        return convert
+    if RUNNING.moment is None or RUNNING.moment._format < EXACT_MODEL_FORMAT:
+        return unchanged
+    origin = generic_origin(type(value))
+    return next((convert for cls, convert in by_class.items() if generic_origin(cls) is origin), unchanged)
 
 
 def _classes_of(kind: Any) -> list[Any]:

@@ -16,8 +16,9 @@ from ..._apply.faults import LocalFault
 from ..._util.blame import blame
 from ..codec.annotations import Kind
 from ..codec.compare import difference
-from ..codec.values import Codec
-from ..context import RUNNING, attributes_of, outside_transaction
+from ..codec.shapes import Shape
+from ..context import RESERVED_ATTRIBUTE, RUNNING, attributes_of, outside_transaction
+from ..formats import EXACT_MODEL_FORMAT
 from ..table.changes import Changes, RowLimit
 from ..table.typed import Table
 from .layout import Layout
@@ -37,7 +38,7 @@ class Transactions:
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
-        self._codecs = {name: Codec(kind) for name, kind in layout.fields.items() if name not in layout.tables}
+        self._shapes = {name: Shape(kind) for name, kind in layout.fields.items() if name not in layout.tables}
         #: For each field, the classes whose values need no check.
         self._always_valid = {name: _always_valid_classes(kind) for name, kind in layout.fields.items()}
 
@@ -87,18 +88,18 @@ class Transactions:
             raise blame(where, AttributeError(text))
 
     def _check_field(self, where: str, state: Any, name: str, value: Any) -> None:
-        if problem := self._problem_of(name, value):
+        if problem := self._problem_of(name, value, attributes_of(state)[RESERVED_ATTRIBUTE]._format):
             text = f"{where} was undone, because {type(state).__name__}.{name} {problem}"
             raise blame(where, TypeError(f"{text}; assign a value of its declared type"))
 
-    def _problem_of(self, name: str, value: Any) -> str:
+    def _problem_of(self, name: str, value: Any, format: int) -> str:
         layout = self._layout
         if name not in layout.attributes:
             return ""  # a query has left it behind
         if value is _MISSING:
             return "was deleted"
-        if name in self._codecs:
-            return _problem_of_value(self._codecs[name], layout.fields[name], value)
+        if name in self._shapes:
+            return _problem_of_value(self._shapes[name], value, format)
 
         if name in layout.tables:
             is_valid = isinstance(value, Table) and value.declared is not None
@@ -145,12 +146,16 @@ def _always_valid_classes(kind: Kind) -> frozenset[type]:
     return kind.exact if is_only_int else kind.exact - {int, str}
 
 
-def _problem_of_value(codec: Codec, kind: Kind, value: Any) -> str:
+def _problem_of_value(shape: Shape, value: Any, format: int) -> str:
     """Returns why a snapshot would reject the value of a field, or `""`."""
+    codec, kind = shape.codec, shape.kind
     drafts, RUNNING.drafts = RUNNING.drafts, None  # a snapshot sees the defaults of inactive fields
     try:
         data, changed = codec.encode_lossless(value), ""
-        if data is None:
+        if data is None and format >= EXACT_MODEL_FORMAT and shape.exact_models.applies_to(value):
+            data, restored = shape.exact_models.round_trip(value)
+            changed = difference(value, restored)
+        elif data is None:
             zoned = codec.encode_zones(value)
             data, restored = codec.round_trip(value, keep_ints=True)
             changed = difference(value, restored if zoned is None else codec.restore(zoned))

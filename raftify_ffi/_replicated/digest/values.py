@@ -22,7 +22,7 @@ from uuid import UUID
 import msgspec
 
 from ..._util.canonical import SETS
-from ..._util.models import unset_names
+from ..._util.models import generic_origin, unset_names
 from ..codec.additions import Addition
 from ..codec.compare import field_names, is_model_class
 from ..codec.table_types import TableBacked
@@ -119,7 +119,7 @@ class Canonicalizer:
 
     def __init__(self, part_fields: Mapping[type, Collection[str]], hidden: Collection[Addition] = ()) -> None:
         self._part_fields = part_fields
-        self._hidden = {(one.cls, one.attribute) for one in hidden if one.cls and one.complete}
+        self._hidden = {(generic_origin(one.cls), one.attribute) for one in hidden if one.cls and one.complete}
         self._hidden_keys = {one.name: one.version for one in hidden if not one.complete}
         self._converters: dict[type, Callable[[Any], Any]] = {}
         #: The weight that may still be converted before `TooHeavy` is raised. Callers set it.

@@ -18,6 +18,10 @@ class MachineHost:
         """Returns the `repair_index` of the state's id (`state_id.py`). Any thread may call it."""
         return 0
 
+    def active_format(self) -> int:
+        """Returns the cluster's library format, which may be newer than that of the last command. 1 if it is unknown."""
+        return 1
+
     async def activated_hash(self, index: int) -> str | None:
         """Returns the hash of the version that the entry at this index activates.
 

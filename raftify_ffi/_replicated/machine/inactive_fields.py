@@ -21,12 +21,14 @@ from typing import Any, Final, cast
 
 from msgspec import Struct, structs
 
+from ..._util.models import generic_origin
 from ..codec.additions import IN_MODEL, Addition, Path
 from ..codec.coders import decoder
 from ..codec.compare import field_names, identical, is_frozen, is_model_class
 from ..codec.records import FieldWrapper
 from ..context import RUNNING, attributes_of
 from ..definition.interface import Interface
+from ..formats import EXACT_MODEL_FORMAT
 from ..snapshot.parts import owners
 
 _MISSING: Final[Any] = object()
@@ -55,8 +57,14 @@ def inactive_fields(interface: Interface) -> list[tuple[type[Any], str, int, Cal
     for field in interface.fields.values():
         for one in field.own.hidden:
             if one.complete:
-                found.append((cast("type[Any]", one.cls), one.attribute, one.version, _default_of(one)))
+                found.append((_class_of(one, interface), one.attribute, one.version, _default_of(one)))
     return found
+
+
+def _class_of(addition: Addition, interface: Interface) -> type[Any]:
+    """Returns the class whose instances have the field. A stored model may lack its type arguments."""
+    cls = generic_origin(addition.cls) if interface.format >= EXACT_MODEL_FORMAT else addition.cls
+    return cast("type[Any]", cls)
 
 
 def _default_of(addition: Addition) -> Callable[[], Any]:
@@ -127,7 +135,7 @@ def reset_added_fields(old: Interface, state: Any) -> Iterator[None]:
     for field in old.fields.values():
         for one in field.own.hidden:
             if one.version == old.version + 1 and not dataclasses.is_dataclass(one.cls):
-                reset = _reset_of(one)
+                reset = _reset_of(one, _class_of(one, old))
                 for _, owner in owners(state, field.above):
                     if owner is not None and field.attribute in (attributes := vars(owner)):
                         value = attributes[field.attribute]
@@ -135,7 +143,7 @@ def reset_added_fields(old: Interface, state: Any) -> Iterator[None]:
                     yield
 
 
-def _reset_of(addition: Addition) -> Callable[[Any], Any]:
+def _reset_of(addition: Addition, cls: type[Any]) -> Callable[[Any], Any]:
     """Returns a function that returns a record with the default in the added field."""
     name = addition.attribute
     if not addition.complete:
@@ -146,7 +154,7 @@ def _reset_of(addition: Addition) -> Callable[[Any], Any]:
             return record
 
         return without_key
-    cls, new_default = cast("type[Any]", addition.cls), _default_of(addition)
+    new_default = _default_of(addition)
     default, slot = new_default(), addition.default.index if issubclass(cls, tuple) else name
 
     def with_default(record: Any) -> Any:

@@ -471,7 +471,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if not self.has_begun:
             return b""
         await self.node_host.mistake_checks.check_shared_objects(self.state)
-        return await snapshot_of(self.interface, self.state, self._moment, self.versions, self.warn_once)
+        format = self.node_host.active_format()
+        return await snapshot_of(self.interface, self.state, self._moment, self.versions, self.warn_once, format)
 
     def reached(self, index: int) -> None:
         if self.has_begun and index - self._moment.index >= MIN_GAP:

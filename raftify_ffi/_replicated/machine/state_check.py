@@ -7,12 +7,14 @@ from typing import Any
 
 import msgspec
 
+from ..codec.exact_models import has_inexact_models
 from ..codec.stays_valid import stays_valid
 from ..codec.stepwise import Steps
 from ..codec.values import Codec
 from ..codec.widening import unchanged, widening
 from ..definition.interface import Interface
 from ..definition.layout import Field, Part
+from ..formats import EXACT_MODEL_FORMAT
 from ..snapshot.chunks import capture
 from ..snapshot.parts import owners
 from ..snapshot.read_back import ReadBack
@@ -55,6 +57,8 @@ def changed_fields(old: Interface, new: Interface, state: Any, touched: set[str]
             return True
         if widening(before.kind.annotation, field.kind.annotation) is unchanged:
             return False
+        if new.format >= EXACT_MODEL_FORMAT and has_inexact_models(before.kind):
+            return True  # a model may hold a default that its new class does not have
         return bool(field.kind.hidden_values) or not stays_valid(before.kind.info, field.kind.info, new.version)
 
     return list(filter(is_changed, new.fields.values()))

@@ -183,7 +183,9 @@ class _Writer:
                     yield partial(later._encoded_items, items, source)
             else:
                 yield from self._item_segments(items, _source(value))
-        elif (record := shape.record(value)) is not None and not (has_hook(value) and self._read_back.is_initial):
+        elif (record := self._record(shape, value)) is not None and not (
+            has_hook(value) and self._read_back.is_initial
+        ):
             if has_hook(value):
                 steps = partial(check_hook, self._read_back, self._field, self, shape, value)
                 yield from steps() if later is not None else (lambda check: steps() if check else (),)
@@ -197,7 +199,10 @@ class _Writer:
             yield self._encode(shape, value, True)
 
     def parts(self, shape: Shape, value: Any) -> Items | Record | None:
-        return None if _copy(shape, [(value,)]) else _items(shape, value) or shape.record(value)
+        return None if _copy(shape, [(value,)]) else _items(shape, value) or self._record(shape, value)
+
+    def _record(self, shape: Shape, value: Any) -> Record | None:
+        return shape.record(value, self._read_back.keeps_models)
 
     def restored_batches(self, items: Items, container: Any) -> Iterator[tuple[Any, list[Any]]]:
         if items.fixed:
@@ -261,13 +266,13 @@ class _Writer:
         yield from pieces(check)
 
     def _encode(self, shape: Shape, value: Any, check: bool) -> bytes:
-        return self._read_back.encode(self._field, shape.codec, value, check)
+        return self._read_back.encode(self._field, shape, value, check)
 
 
 def _copy(shape: Shape, batch: Sequence[Sequence[Any]]) -> tuple[Columns, list[Build]] | None:
     """Copies a batch, or returns None if it is too large."""
     kind = shape.kind
-    is_slow = kind.hooks or kind.dates or kind.sets or kind.unassigned
+    is_slow = kind.hooks or kind.dates or kind.sets or kind.unassigned or shape.exact_models.is_needed
     columns = Columns(_SLOW_BATCH_OBJECTS if is_slow else BATCH_OBJECTS, BATCH_BYTES)
     try:
         return columns, [columns.copy(values) for values in batch]

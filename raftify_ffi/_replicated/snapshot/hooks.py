@@ -102,7 +102,7 @@ class _Copy:
             return (yield from self._record(parts, value))
         if isinstance(value, (str, bytes)):
             return value
-        return shape.codec.restore(self._read_back.encode(self._field, shape.codec, value, False))
+        return shape.codec.restore(self._read_back.encode(self._field, shape, value, False))
 
     def _record(self, record: Record, value: Any) -> _Steps:
         copies: dict[Any, Any] = {}

@@ -8,10 +8,12 @@ import msgspec
 
 from ..._util.blame import blame
 from ..codec.compare import attribute_difference, difference, loss
+from ..codec.shapes import Shape
 from ..codec.stored import construct
 from ..codec.values import Codec, has_large_ints, types_in
 from ..definition.interface import Interface
 from ..definition.layout import Field
+from ..formats import EXACT_MODEL_FORMAT
 
 CORRECTION_ADVICE: Final = "; run a command that corrects the value"
 _INVALID: Final = (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
@@ -35,9 +37,13 @@ class ReadBack:
         *,
         keeps_zones: bool = True,
         allows_later_values: bool = False,
+        active_format: int = 1,
     ) -> None:
         self.interface = interface
         self.keeps_zones = keeps_zones
+        #: Whether models get the marks of `codec/exact_models.py`. A snapshot need not wait for a command in the
+        #: cluster's format, because every member can read them once that is active.
+        self.keeps_models = max(interface.format, active_format) >= EXACT_MODEL_FORMAT
         self._allows_later_values = allows_later_values
         self._mode = mode
         #: A description of the first tolerated change in each field.
@@ -47,9 +53,13 @@ class ReadBack:
     def is_initial(self) -> bool:
         return self._mode == "initial"
 
-    def encode(self, field: Field, codec: Codec, value: Any, check: bool) -> bytes:
+    def encode(self, field: Field, shape: Shape, value: Any, check: bool) -> bytes:
         """Encodes a field or a piece of one, and verifies it if `check` is set. Raises a `TypeError` that names the field."""
+        codec, models = shape.codec, shape.exact_models
         try:
+            is_marked = self.keeps_models and models.applies_to(value)
+            if is_marked and not check:
+                return models.encode(value)
             if not check:
                 return self._encode_zones(codec, value) or codec.encode(value)
 
@@ -58,11 +68,17 @@ class ReadBack:
                 self._check_version(codec, data)
                 return data
 
-            data, restored = self._round_trip(codec, value)
+            if is_marked:
+                data, restored = models.round_trip(value)
+                self._check_version(codec, data)
+            else:
+                data, restored = self._round_trip(codec, value)
             changed = difference(value, restored)
             if not changed:
                 return data
-            fails = self._mode == "strict" or _every_release_rejects(value, codec.read(data))
+            if self.is_initial and models.applies_to(value) and not loss(value, restored):
+                return data
+            fails = self._mode == "strict" or is_marked or _every_release_rejects(value, codec.read(data))
             if not fails and self._mode == "initial":
                 changed = loss(value, restored)
         except _INVALID as error:

@@ -98,13 +98,18 @@ class Pacer:
 
 
 async def snapshot_of(
-    interface: Interface, state: Any, moment: Moment, versions: Versions, warn: Callable[[str, str], None]
+    interface: Interface,
+    state: Any,
+    moment: Moment,
+    versions: Versions,
+    warn: Callable[[str, str], None],
+    active_format: int = 1,
 ) -> AsyncIterator[bytes]:
     """Like `captured`. Unless the version is strict, a field that a restore would change is passed to `warn` with a
     message, and does not fail the snapshot.
     """
     changes: dict[str, str] = {}
-    read_back = ReadBack(interface, "strict" if versions.strict else "lenient", changes)
+    read_back = ReadBack(interface, "strict" if versions.strict else "lenient", changes, active_format=active_format)
     chunks = await captured(read_back, state, moment.index, moment.now, versions, moment._index_gaps)
 
     async def with_warnings() -> AsyncIterator[bytes]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
+from ..codec.exact_models import has_inexact_models
 from ..codec.records import mixes_slots_and_dict
 from ..definition.interface import ALARM_HANDLER, Interface
 from ..definition.layout import Layout
@@ -15,6 +16,7 @@ from ..formats import (
     CARRY_OVER_FORMAT,
     CLASS_DEFAULT_FORMAT,
     CLASS_FORMAT,
+    EXACT_MODEL_FORMAT,
     EXTRA_TYPES_UPGRADE_FORMAT,
     INACTIVE_ROW_FIELD_FORMAT,
     MIXED_SLOTS_FORMAT,
@@ -54,6 +56,8 @@ def activation_formats(cls: type[Any]) -> dict[int, int]:
         is_atomic_migration = old.cls is not new.cls and new.is_atomic  # older formats cannot undo `upgrade`
         if may_move_zones_to_rows(old, new):
             formats[new.version] = ZONED_ROW_FORMAT
+        elif (old.cls is not new.cls or new.has_hooks) and EXACT_MODEL_FORMAT in _marked_formats(new.cls, new.layout):
+            formats[new.version] = EXACT_MODEL_FORMAT
         elif (
             new.has_hooks
             or only_carries_over
@@ -106,6 +110,8 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
         yield from (formats.start, formats.stop)
     if any(issubclass(table.cls, Table) and table.has_objects for table in layout.tables.values()):
         yield INACTIVE_ROW_FIELD_FORMAT
+    if any(has_inexact_models(kind) for name, kind in layout.fields.items() if name not in layout.tables):
+        yield EXACT_MODEL_FORMAT
     arguments = [kind for command in layout.commands.values() for kind in command.kinds.values()]
     if any(mixes_slots_and_dict(record) for kind in arguments for _, record in kind.classes):
         yield MIXED_SLOTS_FORMAT
