@@ -70,6 +70,9 @@ ZONED_ROW_FORMAT: Final = 9
 #: A model in the state may hold a default outside its field's type, or lack its type arguments (`codec/exact_models.py`).
 #: Only classes with such a model outside their tables request this.
 EXACT_MODEL_FORMAT: Final = 9
+#: A model's pattern for which `re` may need exponential time is matched in linear time, or else not checked
+#: (`codec/patterns.py`). Only classes with such an argument request this.
+LINEAR_PATTERN_FORMAT: Final = 9
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

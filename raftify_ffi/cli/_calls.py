@@ -20,7 +20,14 @@ from msgspec import inspect, json, msgpack
 
 from .._errors import ApplyError, InvalidArgument, Refused
 from .._model.wrong_cluster import SQL_CLUSTER
-from .._replicated.api.classes import Description, MethodDescription, ParameterDescription, fill, type_of
+from .._replicated.api.classes import (
+    Description,
+    MethodDescription,
+    ParameterDescription,
+    check_slow_patterns,
+    fill,
+    type_of,
+)
 from .._util.escape import escape_json
 from . import _cluster, _decode, _options, _render, _values
 from ._exit import CliError, ExitCode, InvalidUsage, one_line
@@ -294,6 +301,11 @@ def values_of(method: MethodDescription, arguments: Sequence[str], named: str | 
             if one.default is msgspec.UNSET:
                 raise _wrong(method, f"{one.name} is missing")
             values[one.name] = one.default
+            continue
+        try:
+            check_slow_patterns(one.type, values[one.name])
+        except msgspec.ValidationError as error:
+            raise _wrong(method, f"{one.name} must be {one.type}: {error}") from None
     return values
 
 

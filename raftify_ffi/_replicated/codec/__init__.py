@@ -10,6 +10,7 @@
 - `stored.py`: decoding that preserves stored values. `compare.py`: values changed by decoding.
 - `shapes.py`: the pieces of a large value. `zones.py`: stored time zones.
 - `exact_models.py` and `model_marks.py`: stored models that differ from their declared types.
+- `patterns.py` and `slow_patterns.py`: the patterns of models that `re` cannot match in time.
 - `since.py`, `additions.py` and `defaults.py`: `Since`. `added_values.py`: added enum and `Literal` values.
 - `widening.py`: conversion to wider types. `json_type.py`: `Json`. `table_types.py`: tables.
 """

@@ -24,7 +24,7 @@ from .coders import decoder
 from .defaults import equals_default
 from .model_fields import model_fields
 from .since import Since
-from .type_info import ModelType, annotation_of
+from .type_info import ModelType, annotation_of, slow_patterns_in, without_patterns
 
 _encode: Final = msgpack.Encoder().encode
 _read_record: Final = msgpack.Decoder(dict[str, msgspec.Raw]).decode
@@ -250,7 +250,8 @@ def _of_record(record: Any) -> Iterator[Addition]:
         newest = max(newest, version)
         if version:
             if isinstance(record, ModelType):
-                first = _added_field(where, record, field, annotation_of(field.type), version).below(IN_MODEL)
+                annotation = annotation_of(without_patterns(field.type, slow_patterns_in(record)))
+                first = _added_field(where, record, field, annotation, version).below(IN_MODEL)
             else:
                 first = _added_field(where, record, field, annotation, version)
             default = msgspec.structs.replace(first.default, index=step[1] if step[0] == "index" else None)

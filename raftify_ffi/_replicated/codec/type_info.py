@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import typing
 from collections.abc import Callable, Iterator
@@ -13,6 +14,7 @@ from msgspec import inspect as seen
 from ..._util.models import is_model
 from .json_type import Json
 from .model_fields import UNIONS, FieldTranslator, is_json_value, model_fields, prepare_model, with_arguments
+from .slow_patterns import is_slow
 from .type_text import SCALARS
 
 SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}
@@ -67,6 +69,33 @@ def repeats(info: seen.Type, category: type[seen.Type]) -> bool:
     """Returns whether a value can contain any number of values of this category."""
     collections = (one for one in all_types(info) if isinstance(one, (seen.CollectionType, seen.DictType)))
     return any(isinstance(inner, category) for one in collections for inner in all_types(one))
+
+
+def slow_patterns_in(info: seen.Type) -> list[seen.StrType]:
+    """Returns the strings within the models of a type that have a slow pattern (`patterns.py`)."""
+    return [one for model in all_types(info) if isinstance(model, ModelType) for one in slow_strings(model)]
+
+
+def slow_strings(info: seen.Type) -> list[seen.StrType]:
+    strings = [one for one in all_types(info) if isinstance(one, seen.StrType)]
+    return [one for one in strings if one.pattern is not None and is_slow(one.pattern)]
+
+
+def without_patterns(info: Any, strings: list[seen.StrType]) -> Any:
+    """Returns a copy of a type in which these strings have no pattern."""
+    if not strings:
+        return info
+
+    copied = copy.copy(info)
+    if any(info is one for one in strings):
+        copied.pattern = None
+    for name in _SINGLE_TYPES:
+        if hasattr(info, name):
+            setattr(copied, name, without_patterns(getattr(info, name), strings))
+    for name in (*_TYPE_TUPLES, "fields"):
+        if hasattr(info, name):
+            setattr(copied, name, tuple(without_patterns(one, strings) for one in getattr(info, name)))
+    return copied
 
 
 class _ModelExpansion:

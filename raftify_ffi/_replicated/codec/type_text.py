@@ -12,6 +12,7 @@ from typing import Annotated, Any, Final, Literal, Union
 import msgspec
 
 from .json_type import Json
+from .slow_patterns import is_slow
 from .type_syntax import Member, Named, Record, TypeSyntax, Value, parse_type
 
 #: These are untyped functions, so that type checkers accept dynamic arguments.
@@ -46,7 +47,8 @@ _NEEDS_ESCAPE: Final = re.compile(r'["\\\x00-\x1f]')
 class _Builder:
     """Builds the msgspec type for a parsed text."""
 
-    def __init__(self, text: str, exact_keys: bool, is_hashable: bool = False) -> None:
+    def __init__(self, text: str, exact_keys: bool, slow_patterns: bool, is_hashable: bool = False) -> None:
+        self._slow_patterns = slow_patterns
         self._text = text
         self._exact_keys = exact_keys
         #: Whether the type is within a set's item or a dict's key.
@@ -68,7 +70,10 @@ class _Builder:
         if isinstance(member, Record):
             return self._record(member, union_has_tags)
         kind = self._named(member)
-        return Annotated[kind, msgspec.Meta(**member.constraints)] if member.constraints else kind
+        limits = dict(member.constraints)
+        if not self._slow_patterns and is_slow(limits.get("pattern", "")):
+            del limits["pattern"]
+        return Annotated[kind, msgspec.Meta(**limits)] if limits else kind
 
     def _named(self, named: Named) -> Any:
         if named.text == "Json":
@@ -85,7 +90,7 @@ class _Builder:
         items = []
         for number, item in enumerate(named.items):
             is_key = number == 0 and named.name in ("set", "frozenset", "dict")
-            builder = _Builder(self._text, self._exact_keys, is_hashable=True) if is_key else self
+            builder = _Builder(self._text, self._exact_keys, self._slow_patterns, is_hashable=True) if is_key else self
             items.append(... if item.text == "..." else builder.union(item))
 
         if named.name == "list" and self._is_hashable:  # the unset fields of a frozen model
@@ -137,8 +142,9 @@ def _struct(fields: dict[str, Any], optional: set[str], tag: tuple[str, Any] | N
     )
 
 
-def type_of(text: str, *, exact_keys: bool = False) -> Any:
+def type_of(text: str, *, exact_keys: bool = False, slow_patterns: bool = False) -> Any:
     """Returns a msgspec type with the same encoding as the type that `text` describes. Raises `ValueError` if this
-    release cannot parse the text. With `exact_keys`, records reject unknown keys instead of dropping them.
+    release cannot parse the text. With `exact_keys`, records reject unknown keys instead of dropping them. Without
+    `slow_patterns`, it leaves those to `patterns.check_slow_patterns`.
     """
-    return _Builder(text, exact_keys).union(parse_type(text))
+    return _Builder(text, exact_keys, slow_patterns).union(parse_type(text))

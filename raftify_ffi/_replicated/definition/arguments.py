@@ -18,10 +18,12 @@ from ..codec.compare import identical, loss
 from ..codec.complete import CompletenessCheck
 from ..codec.json_type import check_argument_depth
 from ..codec.lossless import LosslessEncoder
+from ..codec.patterns import PatternCheck
+from ..codec.type_info import slow_patterns_in, without_patterns
 from ..codec.validation import check_shape, compare_shapes, keeps_shape
 from ..codec.values import has_offsets, is_exact
 from ..context import RESERVED_ATTRIBUTE, RUNNING
-from ..formats import MIXED_SLOTS_FORMAT
+from ..formats import LINEAR_PATTERN_FORMAT, MIXED_SLOTS_FORMAT
 
 #: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
 #: take long enough for the leader to count as hung.
@@ -54,6 +56,11 @@ class ArgumentCodec:
 
         declared = [(name, kind.annotation) for name, kind in kinds.items()]
         received = msgspec.defstruct("Arguments", declared, forbid_unknown_fields=True)
+        declared_info = _info_of(received, kinds)
+        self._patterns = PatternCheck(declared_info, slow_patterns_in(declared_info)) or None
+        if self._patterns is not None:
+            self._decode_backtracking = _decoder_of(received, kinds, is_call=True)
+            kinds = {name: _without_slow_patterns(kind) for name, kind in kinds.items()}
         self._decode = _decoder_of(received, kinds, is_call=True)
         #: A caller may pass a dict, or another version's class, for a model.
         self._decode_own = _decoder_of(received, kinds, is_call=False) if self._has_models else self._decode
@@ -83,7 +90,10 @@ class ArgumentCodec:
             call = self._call(*arguments, **named)
 
         if not self._all_scalars:
-            return self._lossless.encode(call) or self._convert(call)
+            data = self._lossless.encode(call) or self._convert(call)
+            if self._patterns is not None:
+                self._patterns.check(data)
+            return data
         data = self._encode(call)
         self._decode(data)
         return data
@@ -120,7 +130,7 @@ class ArgumentCodec:
 
     def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
         """Decodes the arguments for a method of `state`, and checks them, because the caller is not trusted."""
-        read = self._decode(data)
+        read = self._decode(data) if self._patterns is None else self._decode_with_patterns(data, state)
         if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == self._encode(read)):
             return _values_of(read)
         if not is_exact(state):
@@ -135,6 +145,15 @@ class ArgumentCodec:
             check_shape(data, read, self._encode_with_offsets(read), _accepts_slots(state))
         return values
 
+    def _decode_with_patterns(self, data: bytes | memoryview | msgspec.Raw, state: Any) -> Any:
+        if state.__dict__[RESERVED_ATTRIBUTE]._format < LINEAR_PATTERN_FORMAT and not RUNNING.asks:
+            return self._decode_backtracking(data)
+
+        assert self._patterns is not None
+        read = self._decode(data)
+        self._patterns.check(data)
+        return read
+
     @cached_property
     def _keeps_shape(self) -> bool:
         return keeps_shape(self._info)
@@ -148,6 +167,10 @@ class ArgumentCodec:
 def _accepts_slots(state: Any) -> bool:
     """Whether a dataclass may mix slots and a `__dict__`. Older entries must replay as refused."""
     return bool(state.__dict__[RESERVED_ATTRIBUTE]._format >= MIXED_SLOTS_FORMAT or RUNNING.asks)
+
+
+def _without_slow_patterns(kind: Kind) -> Kind:
+    return kind._replace(info=without_patterns(kind.info, slow_patterns_in(kind.info)))
 
 
 def _info_of(cls: type[Any], kinds: Mapping[str, Kind]) -> seen.StructType:

@@ -8,6 +8,7 @@ from typing import Any
 
 from ..codec.exact_models import has_inexact_models
 from ..codec.records import mixes_slots_and_dict
+from ..codec.type_info import slow_patterns_in
 from ..definition.interface import ALARM_HANDLER, Interface
 from ..definition.layout import Layout
 from ..definition.replicated import layout_of, versions_of
@@ -19,6 +20,7 @@ from ..formats import (
     EXACT_MODEL_FORMAT,
     EXTRA_TYPES_UPGRADE_FORMAT,
     INACTIVE_ROW_FIELD_FORMAT,
+    LINEAR_PATTERN_FORMAT,
     MIXED_SLOTS_FORMAT,
     NAN_ALARM_FORMAT,
     NO_FORMAT,
@@ -119,6 +121,8 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
         yield PRICED_MODELS_FORMAT
     if _handles_own_alarms(cls):
         yield NAN_ALARM_FORMAT
+    if any(slow_patterns_in(kind.info) for kind in arguments if kind.models):
+        yield LINEAR_PATTERN_FORMAT
     for part in layout.parts.values():
         if part.key is not None and part.layout.class_defaults(part.cls):
             yield CLASS_DEFAULT_FORMAT

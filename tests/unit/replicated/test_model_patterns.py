@@ -1,0 +1,185 @@
+"""The patterns of models take linear time, and accept the same strings as before."""
+
+import json
+import random
+import re
+from dataclasses import dataclass
+from typing import Annotated
+
+import msgspec
+import pytest
+from msgspec import msgpack
+from pydantic import BaseModel, Field, create_model
+
+from raftify_ffi import InvalidArgument, Refused, Replicated, Since, command, query
+from raftify_ffi._replicated.codec.slow_patterns import is_slow
+from raftify_ffi._replicated.codec.type_text import type_of
+from raftify_ffi._replicated.definition.description import MethodDescription, ParameterDescription
+from raftify_ffi._replicated.definition.replicated import signature_of
+from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi.cli._calls import values_of
+from raftify_ffi.cli._exit import InvalidUsage
+from support.replicated.replica import Replica, holder_of
+
+ADDRESS_OR_NAME = r"^(([a-z0-9]+[._-]?)+@[a-z.]+|[a-z0-9]{3,})$"
+Name = Annotated[str, Field(pattern=ADDRESS_OR_NAME)]
+#: `re` would never finish with this.
+LONG = "a" * 200
+
+
+class Signup(BaseModel):
+    name: Name
+
+
+@dataclass
+class Batch:
+    signups: list[Signup]
+
+
+class Team(BaseModel):
+    lead: Name | None = None
+    roles: dict[Name, tuple[int, Name]] = {}
+
+
+def model_with(pattern):
+    return create_model("Model", name=(str, Field(pattern=pattern)))
+
+
+def put(replica, value):
+    """Applies a call that no caller has checked."""
+    replica.apply(msgpack.encode(["Holder", 1, "put", {"value": value}]))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Signup, Signup(name=LONG)),
+        (Signup, {"name": LONG}),
+        (Batch, Batch([Signup(name=LONG)])),
+        (Team, Team(lead=LONG, roles={LONG: (1, LONG)})),
+    ],
+)
+def test_a_long_valid_value_is_accepted(annotation, value):
+    holder = holder_of(annotation)
+    replica = Replica(holder, format=requested_format(holder))
+    replica.call(holder.put, value)
+    assert LONG in repr(replica.call(holder.get))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Signup, {"name": "ann!"}),
+        (Batch, {"signups": [{"name": "ann"}, {"name": "ann!"}]}),
+        (Team, {"lead": "ann!", "roles": {}}),
+        (Team, {"lead": None, "roles": {"ann": [1, "ann!"]}}),
+        (Team, {"lead": None, "roles": {"ann!": [1, "ann"]}}),
+    ],
+)
+def test_callers_and_nodes_reject_an_invalid_value_with_the_text_of_format_8(annotation, value):
+    holder = holder_of(annotation)
+    texts = set()
+    for format in (8, 9):
+        with pytest.raises(Refused, match="matching regex") as refused:
+            put(Replica(holder, format=format), value)
+        texts.add(str(refused.value))
+
+    with pytest.raises(InvalidArgument) as invalid:
+        signature_of(holder.put).write((value,), {})
+    assert texts == {str(invalid.value)}
+
+
+def test_a_long_invalid_value_is_rejected():
+    with pytest.raises(Refused, match="matching regex"):
+        put(Replica(holder_of(Signup), format=9), {"name": LONG + "!"})
+
+
+def test_the_signature_keeps_the_pattern_and_a_client_without_the_class_checks_it():
+    text = signature_of(holder_of(Signup).put).kinds["value"].text
+    assert f'pattern="{ADDRESS_OR_NAME}"' in text
+    assert msgspec.convert({"name": LONG}, type_of(text)) == {"name": LONG}
+
+    method = MethodDescription("put", "command", [ParameterDescription("value", text)], "None")
+    assert values_of(method, [json.dumps({"name": LONG})], None)["value"]
+    with pytest.raises(InvalidUsage, match=r"matching regex .* - at `\$\.name`"):
+        values_of(method, [json.dumps({"name": LONG + "!"})], None)
+
+
+def test_queries_and_added_fields_take_linear_time_too():
+    class Profile(BaseModel):
+        alias: Annotated[Name, Since(2)] = "none"
+
+    class Members(Replicated, version=2):
+        @command
+        def add(self, profile: Profile) -> None:
+            pass
+
+        @query
+        def length(self, signup: Signup) -> int:
+            return len(signup.name)
+
+    version, _ = signature_of(Members.add).write_oldest((Profile(alias=LONG),), {}, 1)
+    answer = Replica(Members, format=8).machine.query(
+        msgpack.encode(["Members", 2, "length", {"signup": {"name": LONG}}])
+    )
+    assert (version, msgpack.decode(answer)) == (2, len(LONG))
+
+
+def test_a_slow_pattern_with_rare_syntax_is_checked_only_up_to_format_8():
+    holder = holder_of(model_with(r"^(?i:[a-z]+-?)+$"))
+    with pytest.raises(Refused, match="matching regex"):
+        put(Replica(holder, format=8), {"name": "!"})
+
+    replica = Replica(holder, format=9)
+    put(replica, {"name": LONG + "!"})
+    assert replica.state.values["a"].name == LONG + "!"
+
+
+@pytest.mark.parametrize(
+    ("pattern", "format"),
+    [
+        (r"^(a+)+$", 9),
+        (r"^(a|aa)*$", 9),
+        (r"^(?:a{1,3}){1,40}$", 9),
+        (r"^a*a*a*a*a*a*b", 9),
+        ("^" + "a?" * 30 + "a" * 30, 9),
+        (r"^[a-z0-9_]{3,32}$", 2),
+        (r"^[^@]+@[^@]+\.[^@]+$", 2),
+        (r"^\+?\d{1,3}[- ]?\d{3}[- ]?\d{4}$", 2),
+        (r"^(\d{1,3}\.){3}\d{1,3}$", 2),
+        (r"^(red|green|blue)(ab)+$", 2),
+        (r"^[(+]+[)*]+\(a\+\)+$", 2),
+        (re.compile(r"^(?=.*\d)([a-z\d]+-?)+$"), 2),
+    ],
+)
+def test_only_a_class_with_a_slow_pattern_requests_format_9(pattern, format):
+    assert requested_format(holder_of(model_with(pattern))) == format
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_format_9_accepts_the_same_strings_as_re(seed):
+    rng = random.Random(seed)
+    atoms = ["a", "k", "S", ".", r"\d", r"\s", r"\S", "[a-k]", r"[^a\d]", r"\n", r"\.", "[]a]", "{", "é", "(a|)"]
+
+    def expression(depth):
+        if depth == 0:
+            return rng.choice(atoms) + rng.choice(["", "", "?", "*", "+?", "{2}", "{1,2}"])
+        first, second = expression(depth - 1), expression(depth - 1)
+        return rng.choice([first + second, f"{first}|{second}", f"(?:{first}){rng.choice('*+?')}{second}"])
+
+    patterns = [
+        f"{rng.choice(['', '(?i)', '(?s)', '(?m)'])}{rng.choice(['^', ''])}({expression(2)}|a)+{rng.choice(['$', 'k'])}"
+        for _ in range(15)
+    ]
+    assert all(map(is_slow, patterns))
+
+    for pattern in patterns:
+        model = create_model("Model", name=(Annotated[str, msgspec.Meta(pattern=pattern)], ...))
+        replica = Replica(holder_of(model), format=9)
+        for _ in range(40):
+            text = "".join(rng.choices("aakKS.1 \n]{É\u017f\u212a\u07c1", k=rng.randrange(5)))
+            if re.search(pattern, text):
+                put(replica, {"name": text})
+            else:
+                with pytest.raises(Refused, match="matching regex"):
+                    put(replica, {"name": text})
