@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from .._errors import StorageError
+from .._ffi.logs import raft_log
 from .._ffi.offline import inspect
 from .._model.store_interface import Store, StoreFacts
 
@@ -37,8 +38,10 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
     """Returns the settings for versions and library formats. Blocks on disk I/O."""
     facts = store.facts
     is_ambiguous = any(len(hashes) > 1 for hashes in facts.possible_hashes.values())
-    needs_directory = is_ambiguous or facts.activation_formats or facts.obstacles
+    needs_directory = is_ambiguous or facts.activation_formats or facts.obstacles or facts.mismatch_advice
     stored = stored_version(store, directory) if needs_directory else StoredVersion()
+    if facts.mismatch_advice and stored.hash and stored.number is None:
+        raft_log.warning("this application does not have the cluster's active version; %s", facts.mismatch_advice)
     settings: dict[str, object] = {"activate_format": facts.activates_format}
 
     # A cluster cannot roll back past its format, so a node requests the oldest one that it needs.

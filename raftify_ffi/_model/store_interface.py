@@ -186,6 +186,8 @@ class StoreFacts:
     activation_formats: Mapping[int, int] = field(default_factory=dict)
     #: The format that a node requests instead if it cannot tell which version is active.
     joining_format: int = 1
+    #: What to log if the store lacks the version that its directory has recorded.
+    mismatch_advice: str = ""
     #: Whether the node may raise the format of an existing cluster from the start. If not, the store turns on the
     #: setting `activate_format` once it has recognised the log as its own.
     activates_format: bool = True

@@ -256,6 +256,25 @@ def flat_metadata(metadata: Iterable[Any]) -> list[Any]:
     return flat
 
 
+def fields_overriding_aliases(cls: Any) -> list[str]:
+    """Returns the fields whose `= Field(…)` changes a constraint of a `Field` in their annotation. pydantic 2.9 then
+    takes the former, and 2.14 the latter.
+    """
+    hints: dict[str, Any] = {}
+    with suppress(Exception):  # it only serves an explanation
+        hints = typing.get_type_hints(cls, include_extras=True)
+
+    found = []
+    for name, field in cls.model_fields.items():
+        metadata = getattr(hints.get(name), "__metadata__", ())
+        aliased = _limits_in(one for one in metadata if hasattr(one, "metadata"))
+        annotated = [_limits_in([one]) for one in flat_metadata(metadata)]
+        assigned = [limits for one in field.metadata if (limits := _limits_in([one])) not in annotated]
+        if any(aliased.get(key, limit) != limit for limits in assigned for key, limit in limits.items()):
+            found.append(name)
+    return found
+
+
 def _limits_in(metadata: Iterable[Any]) -> _Limits:
     limits: _Limits = {}
     for one in flat_metadata(metadata):

@@ -12,6 +12,7 @@ from ..definition.interface import Interface, heartbeat_prefixes, in_format
 from ..definition.replicated import Replicated
 from ..formats import TOUCHED_FIELDS_FORMAT
 from ..versions.requested_format import activation_formats, activation_obstacles, requested_format
+from ..versions.schema import mismatch_advice
 
 #: The maximum number of versions that a node can announce.
 _MAX_VERSIONS: Final = 64
@@ -38,6 +39,7 @@ def facts_of(cls: type[Replicated], declared: dict[int, Interface], timed: Timed
         activation_formats=formats,
         joining_format=TOUCHED_FIELDS_FORMAT if TOUCHED_FIELDS_FORMAT in formats.values() else 1,
         activates_format=False,
+        mismatch_advice=mismatch_advice(declared.values()),
         renewal_prefixes=heartbeat_prefixes(declared),
         timed=timed,
     )

@@ -8,12 +8,13 @@ from __future__ import annotations
 import enum
 import json
 import re
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
 
-from ..._util.models import UNSET_KEY
+from ..._util.models import UNSET_KEY, is_model
+from ..codec.model_fields import fields_overriding_aliases
 from ..codec.type_syntax import Member, Named, Record, TypeSyntax, Value, parse_signature, parse_type
 from ..definition.alarm_handlers import marked_later
 from ..definition.interface import ALARM_HANDLER, Interface
@@ -24,6 +25,10 @@ _MAX_TYPE_CHARS: Final = 60
 _MAX_LISTED_CHANGES: Final = 8
 #: Matches the type texts that are also Python: those without records, values and constraints.
 _PLAIN_TYPE: Final = re.compile(r"[A-Za-z\[\],.| ]+")
+_OVERRIDDEN_ALIAS: Final = (
+    "its `= Field(…)` overrides a constraint of its `Annotated` alias, and pydantic 2.9 takes the field's value, but "
+    "2.14 the alias's"
+)
 
 
 class Change(NamedTuple):
@@ -61,6 +66,8 @@ class Schema(msgspec.Struct):
     atomic: bool = False
     #: The source of each field and argument, such as `total: int`, by its place.
     declarations: dict[str, str] = {}
+    #: The fields of models whose constraints depend on pydantic's version, as `Model.field`.
+    overriding_fields: list[str] = []
 
 
 def schema_of(interface: Interface) -> Schema:
@@ -69,6 +76,7 @@ def schema_of(interface: Interface) -> Schema:
     schema.parts = list(interface.parts)
     schema.alarm_handlers = marked_later(interface)
     schema.declarations = declarations_of(interface)
+    schema.overriding_fields = overriding_fields(interface)
     kinds = [field.kind for field in interface.fields.values()]
     for signature in (interface.commands | interface.part_commands).values():
         kinds += [*signature.kinds.values(), signature.result_kind]
@@ -80,6 +88,26 @@ def schema_of(interface: Interface) -> Schema:
         elif issubclass(cls, dict):
             schema.typed_dicts.append(text)
     return schema
+
+
+def overriding_fields(interface: Interface) -> list[str]:
+    """Returns the fields in the arguments of commands whose constraints depend on pydantic's version."""
+    signatures = (interface.commands | interface.part_commands).values()
+    classes = {cls for signature in signatures for kind in signature.kinds.values() for _, cls in kind.classes}
+    return sorted(
+        f"{cls.__name__}.{name}" for cls in filter(is_model, classes) for name in fields_overriding_aliases(cls)
+    )
+
+
+def mismatch_advice(interfaces: Iterable[Interface]) -> str:
+    """Explains why the hash of a version may differ although the class is unchanged, or returns `""`."""
+    fields = sorted({f"`{name}`" for interface in interfaces for name in overriding_fields(interface)})
+    if not fields:
+        return ""
+    return (
+        f"if you have changed the version of pydantic, the cause is {', '.join(fields)}: {_OVERRIDDEN_ALIAS}. Declare "
+        "it without the alias, with the constraints that the previous version of pydantic enforced"
+    )
 
 
 def schema_changes(old: Schema, new: Schema, version: int) -> list[Change]:
@@ -102,6 +130,13 @@ def _category(member: Member) -> Hashable:
     if isinstance(member, Named) and member.items is not None:
         return member.name, len(member.items), json.dumps(member.constraints)
     return member.text
+
+
+def _limits_differ(old: TypeSyntax, new: TypeSyntax) -> bool:
+    """Whether a member of a type has other constraints than before."""
+    before = {one.name: one.constraints for one in old.members if isinstance(one, Named)}
+    after = [one for one in new.members if isinstance(one, Named)]
+    return any(before.get(one.name, one.constraints) != one.constraints for one in after)
 
 
 def _is_model(record: Record) -> bool:
@@ -192,6 +227,15 @@ class _Comparison:
     def _replaced(self, where: str, old: str, new: str) -> Change:
         return Change(f"`{where}` was {self._shown(old)}, and is now {self._shown(new)}", self._migrate)
 
+    def _overridden(self, where: str, old: TypeSyntax, new: TypeSyntax) -> Change:
+        limits = {name: limit for one in old.members for name, limit in getattr(one, "constraints", {}).items()}
+        arguments = ", ".join(f"{name}={limit!r}" for name, limit in limits.items())
+        advice = (
+            f"if you have changed the version of pydantic, that is the cause: {_OVERRIDDEN_ALIAS}. To keep the schema, "
+            f"replace the alias by its plain type, and write `= Field({arguments})`. Otherwise {self._migrate}"
+        )
+        return self._replaced(where, old.text, new.text)._replace(advice=advice)
+
     def _types(self, where: str, old: TypeSyntax, new: TypeSyntax, *, in_key: bool) -> Iterator[Change]:
         if old.text == new.text:
             return
@@ -253,6 +297,8 @@ class _Comparison:
             where = template.replace("%s", name)
             if key not in after:
                 yield Change(f"`{where}` was removed", self._migrate)
+            elif key in before and where in self._new.overriding_fields and _limits_differ(before[key], after[key]):
+                yield self._overridden(where, before[key], after[key])
             elif key in before:
                 yield from self._types(where, before[key], after[key], in_key=in_key)
             elif in_key or has_lost_fields:

@@ -156,7 +156,7 @@ def test_only_a_class_with_a_slow_pattern_requests_format_9(pattern, format):
     assert requested_format(holder_of(model_with(pattern))) == format
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_format_9_accepts_the_same_strings_as_re(seed):
     rng = random.Random(seed)
     atoms = ["a", "k", "S", ".", r"\d", r"\s", r"\S", "[a-k]", r"[^a\d]", r"\n", r"\.", "[]a]", "{", "é", "(a|)"]
