@@ -328,6 +328,7 @@ def _limits(kind: seen.Type | Meta) -> str:
 def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
     """Rejects a union of a fixed-length tuple and a constrained type. msgspec (up to 0.23 at least) corrupts memory
     while building a decoder for it. This must inspect the raw annotation, because `type_info` builds a decoder too.
+    It adds each annotation within the type to `visited`.
     """
     if any(annotation is one for one in visited):
         return
@@ -367,12 +368,32 @@ def _reject_models_in_unions(where: str, annotation: Any) -> None:
         _reject_models_in_unions(where, one)
 
 
+def _advice_for_literals(annotations: list[Any]) -> str:
+    """Returns the way out of a `Literal` that has a member of an enum, if there is one."""
+    for literal in (one for one in annotations if typing.get_origin(one) is typing.Literal):
+        values = typing.get_args(literal)
+        if members := [one for one in values if isinstance(one, enum.Enum)]:
+            name = type(members[0]).__name__
+            plain = [one.value if isinstance(one, enum.Enum) else one for one in values]
+            advice = (
+                f"; a Literal cannot have a member of {name}, so declare the type as `{name}`, and check the member"
+            )
+            if all(type(one) in (str, int, bool, type(None)) for one in plain):
+                return f"{advice} in your code, or use plain values: `Literal[{', '.join(map(repr, plain))}]`"
+            return f"{advice} in your code"
+    return ""
+
+
 def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bool = False) -> Kind:
     """Inspects an annotation. Raises `TypeError` for an unsupported type."""
     reject_misplaced(annotation)
-    _reject_crashing_unions(annotation, [])
+    within: list[Any] = []
+    _reject_crashing_unions(annotation, within)
     annotation = with_json(annotation)
-    info = type_info(annotation, is_argument=is_argument)
+    try:
+        info = type_info(annotation, is_argument=is_argument)
+    except TypeError as error:
+        raise TypeError(f"{error}{_advice_for_literals(within)}") from None
     kind = bare(info)
     found = _TypeWalk(version)
     text = found.text(info)
