@@ -1554,8 +1554,10 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "stopped". "error" is the reason why the node stopped or is kept out of its cluster, or null.
  * "held_index" is the last index that was in the node's log at startup. "release" is the version of the
  * library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
- * node's certificate or one of its intermediates expires, in seconds since 1970, and "certificate_renewal_due" is
- * when the warnings about that begin. "log_time_ahead" is the number of seconds by which the time of the log is
+ * node's certificate or an intermediate that it needs expires, in seconds since 1970, and "certificate_renewal_due" is
+ * when the warnings about that begin. "certificate_path" has the subject of the "intermediate" that is due first, or
+ * null if the node's own certificate is, and that of the "ca", with "ca_expires" and "ca_renewal_due".
+ * "log_time_ahead" is the number of seconds by which the time of the log is
  * ahead of the node's clock, if that is at least 5.
  *
  * A peer has a "connection_error" while the node cannot connect to it, as when its name does not resolve. It has none

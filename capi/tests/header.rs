@@ -265,6 +265,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         release: Some(String::new()),
         certificate_expires: Some(1),
         certificate_renewal_due: Some(1),
+        certificate_path: Some(Default::default()),
         replies: Some(raftify_engine::status::ReplyStatus { size: 1, limit: 1, delayed: 1, dropped: 1 }),
         shares: vec![raftify_engine::status::ShareStatus {
             resource: raftify_engine::status::Resource::Memory,

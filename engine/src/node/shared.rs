@@ -59,6 +59,7 @@ impl NodeShared {
             release: None,
             certificate_expires: None,
             certificate_renewal_due: None,
+            certificate_path: None,
             replies: None,
             shares: Vec::new(),
             slow_members: Vec::new(),

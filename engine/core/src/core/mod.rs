@@ -74,7 +74,7 @@ use crate::types::budget::Budget;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::config::Config;
 use crate::types::error::{Error, ErrorCode};
-use crate::types::status::{FailingTask, Role};
+use crate::types::status::{CertificatePath, FailingTask, Role};
 use crate::verification::Checks;
 
 /// Routes inputs to the features, and orders their steps. Each feature owns its state, and gets the other parts that it
@@ -125,6 +125,8 @@ pub struct Core {
     pub certificate_expires: Option<u64>,
     /// Set by the driver, and only shown in the status.
     pub certificate_renewal_due: Option<u64>,
+    /// Set by the driver, and only shown in the status.
+    pub certificate_path: Option<Box<CertificatePath>>,
     /// Set by the driver, and only shown in the status.
     pub connection_errors: BTreeMap<NodeId, String>,
     /// The background tasks that keep failing, for the status.

@@ -250,6 +250,7 @@ impl Core {
             own_address,
             certificate_expires: None,
             certificate_renewal_due: None,
+            certificate_path: None,
             connection_errors: Default::default(),
             failing_tasks: Vec::new(),
             budget: None,

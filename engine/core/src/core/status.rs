@@ -172,6 +172,7 @@ impl Core {
             release: Some(RELEASE.to_owned()),
             certificate_expires: self.certificate_expires,
             certificate_renewal_due: self.certificate_renewal_due,
+            certificate_path: self.certificate_path.clone(),
             replies: self.budget.as_ref().map(|budget| budget.reply_status()),
             shares: engine_shares
                 .chain([log_cache, cached_results])

@@ -115,12 +115,16 @@ pub struct Status {
     /// The version of the library. `None` in the status of an older node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
-    /// When the node's certificate or one of its intermediates expires, in seconds since 1970. `None` without TLS.
+    /// When the node's certificate or an intermediate that it needs expires, in seconds since 1970. `None` without TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires: Option<u64>,
     /// When the warnings about that expiry begin. `None` without TLS, and in the status of an older node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_renewal_due: Option<u64>,
+    /// `None` without TLS, and in the status of an older node, whose `certificate_expires` also counts unused
+    /// certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_path: Option<Box<CertificatePath>>,
     /// The results that wait for clients. `None` in the status of an older node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replies: Option<ReplyStatus>,
@@ -181,6 +185,18 @@ pub struct ShareStatus {
     pub used: Option<u64>,
     /// The name of the share that this one is a part of.
     pub within: Option<String>,
+}
+
+/// The path from a node's certificate to a CA. Names are subjects in quotes, and times are seconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct CertificatePath {
+    /// The intermediate that has to be renewed before the node's own certificate, if there is one.
+    pub intermediate: Option<String>,
+    pub ca: Option<String>,
+    /// Connections still work after this time.
+    pub ca_expires: Option<u64>,
+    pub ca_renewal_due: Option<u64>,
 }
 
 /// The use of the budget's share for replies.

@@ -269,6 +269,7 @@ mod tests {
             release: None,
             certificate_expires: None,
             certificate_renewal_due: None,
+            certificate_path: None,
             replies: None,
             shares: vec![],
             slow_members: vec![],

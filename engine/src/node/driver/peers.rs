@@ -132,8 +132,9 @@ impl Driver {
                     self.distrust.insert(peer, why.reason);
                 }
             }
-            Incoming::CertificateExpiry { expires, renewal_due } => {
+            Incoming::CertificateExpiry { expires, renewal_due, path } => {
                 (self.core.certificate_expires, self.core.certificate_renewal_due) = (expires, renewal_due);
+                self.core.certificate_path = path;
                 self.status_due = true;
             }
             Incoming::Refused { peer } => {

@@ -18,6 +18,7 @@ use super::tcp::Tcp;
 use crate::error::ErrorCode;
 use crate::transport::protocol::error_text::chain;
 use crate::transport::tls::reason::{handshake, Side};
+use crate::transport::tls::verifier::diagnosed;
 use crate::transport::tls::DialConfig;
 use crate::transport::types::unreachable::{Unreachable, CONNECTION_LIMIT_ADVICE};
 
@@ -37,7 +38,7 @@ fn closed_immediately(addr: &str, cause: &str) -> Unreachable {
 }
 
 fn handshake_failure(addr: &str, error: &std::io::Error, tls: Option<&DialConfig>) -> Unreachable {
-    match handshake(error, Side::Dialled, tls.map(|tls| tls.cert.as_path())) {
+    match handshake(error, Side::Dialled, tls.map(|tls| tls.own.as_ref())) {
         Some(reason) => Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: {reason}"), refused: false },
         None if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {
             closed_immediately(addr, &chain(error))
@@ -49,7 +50,7 @@ fn handshake_failure(addr: &str, error: &std::io::Error, tls: Option<&DialConfig
 /// Completes the TLS handshake, if certificates are in use.
 async fn secure(tcp: Tcp, addr: &str, tls: Option<&DialConfig>) -> Result<Socket, Unreachable> {
     let Some(tls) = tls else { return Ok(Socket::plain(tcp)) };
-    let shaken = TlsConnector::from(Arc::clone(&tls.config)).connect(tls.name(addr)?, tcp).await;
+    let shaken = diagnosed(TlsConnector::from(Arc::clone(&tls.config)).connect(tls.name(addr)?, tcp)).await;
     let stream = shaken.map_err(|e| handshake_failure(addr, &e, Some(tls)))?;
     tls.check_role(addr, stream.get_ref().1.peer_certificates())?;
     Ok(Socket::secured(stream))

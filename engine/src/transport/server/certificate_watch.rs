@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::config::TlsFiles;
 use crate::transport::state::shared::TransportShared;
-use crate::transport::tls::expiry::warning;
+use crate::transport::tls::expiry::PathExpiry;
 
 /// A node that makes no new connections notices renewed files only through this check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -13,20 +14,33 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub async fn watch(shared: Arc<TransportShared>) {
     let Some(tls) = &shared.config.tls else { return };
     let mut stop = shared.stop.clone();
-    let mut warned = None;
-    shared.report_expiry();
+    let mut warned = Vec::new();
     loop {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        let warning = warning(&tls.expiries(), now);
-        if let Some(text) = warning.as_ref().filter(|_| warning != warned) {
-            let path = tls.cert_path().display();
-            let message = format!("the certificate {path} {text}; renew it, because new connections fail without it");
-            shared.log(slog::Level::Warning, message);
+        let due = shared.report_expiry().map(|path| warnings(&path, tls.files(), now)).unwrap_or_default();
+        for message in due.iter().filter(|message| !warned.contains(*message)) {
+            shared.log(slog::Level::Warning, message.clone());
         }
-        warned = warning;
+        warned = due;
         tokio::select! {
             () = tokio::time::sleep(CHECK_INTERVAL) => drop(shared.server_config().await),
             () = async { drop(stop.wait_for(|stop| *stop).await) } => return,
         }
     }
+}
+
+fn warnings(path: &PathExpiry, files: &TlsFiles, now: u64) -> Vec<String> {
+    let of_chain = path.warning(now).map(|text| {
+        format!("the certificate {} {text}; renew it, because new connections fail without it", files.cert.display())
+    });
+    let of_ca = path.ca.as_ref().and_then(|ca| {
+        Some(format!(
+            "the certificate of the CA {} in {} {}; connections between nodes and clients do not check that, but other \
+             tools do, so replace the CA",
+            ca.name,
+            files.ca.display(),
+            ca.warning(now)?
+        ))
+    });
+    of_chain.into_iter().chain(of_ca).collect()
 }

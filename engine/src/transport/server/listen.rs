@@ -23,6 +23,7 @@ use crate::transport::state::access::Caller;
 use crate::transport::state::connection_limiter::{full, ConnectionLimiter, ConnectionSlot};
 use crate::transport::state::shared::TransportShared;
 use crate::transport::tls::reason::{handshake, Side};
+use crate::transport::tls::verifier::diagnosed;
 
 /// The maximum number of concurrent streams per connection. Each unary `Call` uses one.
 const STREAMS: u32 = 4096;
@@ -126,13 +127,13 @@ async fn secure(
 ) -> Result<(), String> {
     let mut stop = shared.stop.clone();
     let patience = shared.config.hello_timeout;
-    let own = shared.config.tls.as_ref().map(|tls| tls.cert_path());
+    let own = || shared.config.tls.as_ref().map(|tls| tls.own_chain());
     let shake_hands = async {
         let Some(config) = shared.server_config().await else { return Ok(None) };
-        match timeout(patience, TlsAcceptor::from(config).accept(tcp)).await {
+        match timeout(patience, diagnosed(TlsAcceptor::from(config).accept(tcp))).await {
             Ok(Ok(stream)) => Ok(Some(stream)),
             // A caller that disconnects before the handshake was only checking whether the port is open.
-            Ok(Err(e)) => handshake(&e, Side::Taken, own).map_or(Ok(None), Err),
+            Ok(Err(e)) => handshake(&e, Side::Taken, own().as_deref()).map_or(Ok(None), Err),
             Err(_) => Err(format!("it presented no certificate within {patience:?}; check that it uses TLS")),
         }
     };

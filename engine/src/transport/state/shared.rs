@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{mpsc, oneshot, watch, Notify, Semaphore};
+use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::ServerConfig;
 
 use super::config::TransportConfig;
@@ -15,6 +16,7 @@ use crate::sys::locks::lock;
 use crate::tasks::TaskOutcome;
 use crate::transport::connection::host_names::HostNames;
 use crate::transport::protocol::calls_codec::MembersWire;
+use crate::transport::tls::expiry::PathExpiry;
 use crate::transport::tls::{DialConfig, News};
 use crate::transport::types::incoming::Incoming;
 use crate::transport::types::lane::Lane;
@@ -102,11 +104,16 @@ impl TransportShared {
         let _ = self.incoming.send(Incoming::Task { name, outcome });
     }
 
-    pub fn report_expiry(&self) {
-        let chain = self.config.tls.as_ref().map(|tls| tls.expiries()).unwrap_or_default();
-        let expires = chain.iter().map(|one| one.expires).min();
-        let renewal_due = chain.iter().map(|one| one.renewal_due).min();
-        let _ = self.incoming.send(Incoming::CertificateExpiry { expires, renewal_due });
+    /// Reports the expiry of the certificates that connections use now, and returns it.
+    pub fn report_expiry(&self) -> Option<PathExpiry> {
+        let now = UnixTime::now();
+        let path = self.config.tls.as_ref()?.own_chain().expiry(now);
+        let _ = self.incoming.send(Incoming::CertificateExpiry {
+            expires: path.as_ref().map(PathExpiry::expires),
+            renewal_due: path.as_ref().map(PathExpiry::renewal_due),
+            path: path.as_ref().map(|path| Box::new(path.status(now.as_secs()))),
+        });
+        path
     }
 
     fn report_reload(&self, news: Option<News>) {

@@ -5,21 +5,27 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::ServerCertVerifier;
-use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::{ring, CryptoProvider};
 use tokio_rustls::rustls::pki_types::pem::{Error as PemError, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::NoServerSessionStorage;
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 
-use super::expiry::Expiry;
+use super::certificate::Certificate;
+use super::commands::{self, Content};
+use super::diagnosis::parse_fault;
+use super::fault::{Cure, Fault};
 use super::identity::Identity;
+use super::key::Key;
+use super::key_type::SUPPORTED_KEYS;
+use super::own_chain::{with_command, OwnChain};
 use super::pem;
-use super::reason::{certificate, KINDS};
 use super::roles::Roles;
+use super::trust::Purpose;
+use super::verifier::Verifier;
 use crate::config::{Config, TlsFiles};
 use crate::error::{Error, ErrorCode, Result};
 
@@ -32,7 +38,7 @@ const H2: &[u8] = b"h2";
 pub struct Loaded {
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
-    pub expiries: Vec<Expiry>,
+    pub own: Arc<OwnChain>,
 }
 
 fn of_file(field: &str, path: &Path, what: impl std::fmt::Display) -> Error {
@@ -72,51 +78,43 @@ pub fn check(files: &TlsFiles) -> Result<()> {
     Roles::new(files).map(drop)
 }
 
-/// Reads the files and checks them. `own` is the name that other nodes expect in this node's
+/// Reads the files and checks them. `host` is the name that other nodes expect in this node's
 /// certificate; `None` for a client. Blocks on the disk.
 ///
 /// Errors: `Tls` with field and path.
-pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
+pub fn load(files: &TlsFiles, host: Option<&ServerName<'static>>) -> Result<Loaded> {
     let provider = Arc::new(ring::default_provider());
-    let chain = certificates("tls_cert", &files.cert)?;
-    let (key, expiries) = (key(files)?, chain.iter().filter_map(Expiry::of).collect());
-    let mut roots = RootCertStore::empty();
-    for (number, root) in (1..).zip(certificates("tls_ca", &files.ca)?) {
-        let unusable = |e| of_file("tls_ca", &files.ca, format_args!("certificate {number} {}", certificate(&e)));
-        roots.add(root).map_err(unusable)?;
+    let chain = certificates("tls_cert", &files.cert, Content::Chain)?;
+    let key = key(&files.key)?;
+    let verifier = Arc::new(verifier(&files.ca, &provider)?);
+    let certified = key.certified(&chain).ok_or_else(|| mismatch(files, &key, &chain, host))?;
+
+    let own = Arc::new(OwnChain {
+        cert_path: files.cert.clone(),
+        key_path: files.key.clone(),
+        chain: certified.cert.clone(),
+        host: host.cloned(),
+        verifier: Arc::clone(&verifier),
+        loaded_at: UnixTime::now(),
+    });
+    if let Some(host) = host {
+        check_own(files, &own, host)?;
     }
-    let roots = Arc::new(roots);
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-        .build()
-        .map_err(|e| of_file("tls_ca", &files.ca, e))?;
-    if let Some(own) = own {
-        check_own(files, &chain, own, &roots, &provider, verifier.as_ref())?;
-    }
-    let fits = |e: rustls::Error| match e {
-        rustls::Error::InconsistentKeys(_) => of_file(
-            "tls_key",
-            &files.key,
-            format_args!(
-                "is not the key of the certificate in {}; use a matching key and certificate",
-                files.cert.display()
-            ),
-        ),
-        rustls::Error::InvalidCertificate(_) => of_file("tls_cert", &files.cert, certificate(&e)),
-        _ => of_file("tls_key", &files.key, format_args!("is damaged, or of an unsupported type: {KINDS}")),
-    };
+
+    let certified = Arc::new(SingleCertAndKey::from(certified));
     let versions = |e: rustls::Error| Error::not_done(ErrorCode::Internal, format!("TLS cannot be set up: {e}"));
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])
         .map_err(versions)?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain.clone(), key.clone_key())
-        .map_err(fits)?;
+        .with_client_cert_verifier(verifier.clone())
+        .with_cert_resolver(certified.clone());
+    // rustls calls every other verifier dangerous. This one leaves each decision to rustls's own.
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(versions)?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)
-        .map_err(fits)?;
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_client_cert_resolver(certified);
     server.alpn_protocols = vec![H2.to_vec()];
     client.alpn_protocols = vec![H2.to_vec()];
     // Disable session resumption, so that both sides authenticate on every connection. A session ticket would skip
@@ -124,47 +122,66 @@ pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     client.resumption = Resumption::disabled();
-    Ok(Loaded { server: Arc::new(server), client: Arc::new(client), expiries })
+    Ok(Loaded { server: Arc::new(server), client: Arc::new(client), own })
 }
 
-fn key(files: &TlsFiles) -> Result<PrivateKeyDer<'static>> {
-    let bytes = read("tls_key", &files.key)?;
-    let is_encrypted = bytes.windows(9).any(|w| w == b"ENCRYPTED");
-    let why = if is_encrypted {
-        "the key is encrypted; provide it without a passphrase, in a file that only this application's user \
-         can read"
-    } else {
-        "contains no private key in PEM format (PRIVATE KEY); check the path, or convert the key with openssl pkey"
+fn verifier(path: &Path, provider: &Arc<CryptoProvider>) -> Result<Verifier> {
+    let cas = certificates("tls_ca", path, Content::Cas)?;
+    let mut roots = RootCertStore::empty();
+    for (number, ca) in (1..).zip(&cas) {
+        let malformed = |_| of_file("tls_ca", path, format_args!("certificate {number} {}", Fault::malformed()));
+        roots.add(ca.clone()).map_err(malformed)?;
+    }
+    Verifier::new(cas, roots, provider).map_err(|e| of_file("tls_ca", path, e))
+}
+
+/// Explains why `key` works with no certificate of `chain`.
+fn mismatch(files: &TlsFiles, key: &Key, chain: &[CertificateDer<'static>], host: Option<&ServerName<'_>>) -> Error {
+    let of_key = |why: String| of_file("tls_key", &files.key, why);
+    let of_cert = |why: String| of_file("tls_cert", &files.cert, why);
+    let parsed = Certificate::parse_all(chain);
+    let leaf = parsed.iter().find(|one| !one.is_ca());
+    let Some(leaf) = leaf.or(parsed.first().filter(|first| first.number == 1)) else {
+        return of_cert(Fault::malformed().to_string());
     };
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|e| match e {
-        PemError::NoItemsFound => of_file("tls_key", &files.key, why),
-        _ if is_encrypted => of_file("tls_key", &files.key, why),
-        _ => of_file("tls_key", &files.key, pem::damage(&e)),
+    let explained = |fault: Fault| with_command(&fault, Some(leaf), &files.key, host);
+
+    if !key.is_usable() {
+        return of_key(match key.kind() {
+            Some(kind) if !kind.can_sign() => {
+                explained(Fault::new(Cure::NewKey, format_args!("is {kind}, which is not supported"), SUPPORTED_KEYS))
+            }
+            _ => "is damaged; copy the file again".into(),
+        });
+    }
+    if let Some(fault) = parse_fault(leaf) {
+        return of_cert(explained(fault));
+    }
+    if !leaf.key_type().can_sign() {
+        let problem = format!("has an unsupported key: the public key of {} is {}", leaf.name(), leaf.key_type());
+        return of_cert(explained(Fault::new(Cure::NewKey, problem, SUPPORTED_KEYS)));
+    }
+
+    let (file, name) = (files.cert.display(), leaf.name());
+    let owner = chain.iter().find(|one| key.signer_for(one).is_some()).and_then(|one| Certificate::parse(one));
+    of_key(match owner {
+        Some(ca) => format!("is the key of the CA {} in {file}; use the key of {name}", ca.name()),
+        None => format!("is not the key of the certificate in {file} ({name}); use a matching key and certificate"),
     })
 }
 
 /// Verifies this node's certificate as the other members will, so that any problem is reported on the node that has
 /// the files.
-fn check_own(
-    files: &TlsFiles,
-    chain: &[CertificateDer<'static>],
-    own: &ServerName<'_>,
-    roots: &Arc<RootCertStore>,
-    provider: &Arc<CryptoProvider>,
-    as_client: &dyn ClientCertVerifier,
-) -> Result<()> {
-    let Some((leaf, between)) = chain.split_first() else { return Ok(()) };
-    let now = UnixTime::now();
-    let refuse = |e: rustls::Error, side: &str| {
-        let why = certificate(&e);
-        of_file("tls_cert", &files.cert, format_args!("the other members would reject it from a {side}: it {why}"))
-    };
-    let as_server = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
-        .build()
-        .map_err(|e| of_file("tls_ca", &files.ca, e))?;
-    as_server.verify_server_cert(leaf, between, own, &[], now).map_err(|e| refuse(e, "node that they connect to"))?;
-    as_client.verify_client_cert(leaf, between, now).map_err(|e| refuse(e, "node that connects to them"))?;
-    Identity::of(Some(chain), &Roles::new(files)?).check_node().map_err(|why| of_file("tls_cert", &files.cert, why))
+fn check_own(files: &TlsFiles, own: &OwnChain, host: &ServerName<'_>) -> Result<()> {
+    let sides = [(Purpose::Server(host), "that they connect to"), (Purpose::Client, "that connects to them")];
+    for (purpose, side) in sides {
+        own.verify(purpose, own.loaded_at).map_err(|rejection| {
+            let why = format!("the other members would reject it from a node {side}: it {}", rejection.explanation);
+            of_file("tls_cert", &files.cert, why)
+        })?;
+    }
+    let identity = Identity::of(Some(&own.chain), &Roles::new(files)?);
+    identity.check_node().map_err(|why| of_file("tls_cert", &files.cert, why))
 }
 
 fn read(field: &str, path: &Path) -> Result<Vec<u8>> {
@@ -172,17 +189,44 @@ fn read(field: &str, path: &Path) -> Result<Vec<u8>> {
     File::open(path)
         .and_then(|file| file.take(MAX_FILE).read_to_end(&mut bytes))
         .map_err(|e| of_file(field, path, format_args!("cannot be read: {e}; check the path and its permissions")))?;
-    Ok(pem::normalized(&bytes))
+    Ok(bytes)
 }
 
-fn certificates(field: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+fn key(path: &Path) -> Result<Key> {
+    let bytes = read("tls_key", path)?;
+    let text = pem::normalized(&bytes);
+    let is_encrypted = text.windows(9).any(|w| w == b"ENCRYPTED");
+    let why = match PrivateKeyDer::from_pem_slice(&text) {
+        Ok(der) => return Ok(Key::new(der)),
+        Err(_) if is_encrypted => format!(
+            "the key is encrypted; provide it without a passphrase, in a file that only this application's user can \
+             read, such as the result of `{}`",
+            commands::decrypt_key(path)
+        ),
+        Err(PemError::NoItemsFound) => {
+            format!("contains no private key in PEM format (PRIVATE KEY){}", other_format(path, &bytes, Content::Key))
+        }
+        Err(error) => pem::damage(&error),
+    };
+    Err(of_file("tls_key", path, why))
+}
+
+fn certificates(field: &str, path: &Path, wanted: Content) -> Result<Vec<CertificateDer<'static>>> {
     let bytes = read(field, path)?;
-    let all: Vec<_> = CertificateDer::pem_slice_iter(&bytes)
+    let all: Vec<_> = CertificateDer::pem_slice_iter(&pem::normalized(&bytes))
         .collect::<Result<_, _>>()
         .map_err(|e| of_file(field, path, pem::damage(&e)))?;
     if all.is_empty() {
-        let why = "contains no certificate in PEM format (CERTIFICATE); check the path, or convert the file with openssl x509";
-        return Err(of_file(field, path, why));
+        let advice = other_format(path, &bytes, wanted);
+        return Err(of_file(field, path, format_args!("contains no certificate in PEM format (CERTIFICATE){advice}")));
     }
     Ok(all)
+}
+
+/// Returns the end of the message about a file without the `wanted` PEM sections.
+fn other_format(path: &Path, bytes: &[u8], wanted: Content) -> String {
+    match commands::conversion(path, bytes, wanted) {
+        Some(advice) => format!(": {advice}"),
+        None => "; check the path, or convert the file with openssl".into(),
+    }
 }

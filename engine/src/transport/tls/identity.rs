@@ -1,12 +1,11 @@
 //! Reads the name and the role from a certificate (S32, roles).
 
-use std::net::IpAddr;
-
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
+use super::certificate::ip_address;
 use super::roles::{resembles_role, shortened, Role, Roles, ROLE_SCHEME};
 
 /// The owner of a certificate.
@@ -49,10 +48,7 @@ fn name_of(certificate: &X509Certificate<'_>) -> String {
     let alternatives = extension.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
         GeneralName::URI(uri) if resembles_role(&uri.to_ascii_lowercase()) => None,
         GeneralName::DNSName(text) | GeneralName::RFC822Name(text) | GeneralName::URI(text) => Some((*text).to_owned()),
-        GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-            v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok().map(|ip| ip.to_string())
-        }
+        GeneralName::IPAddress(bytes) => ip_address(bytes).map(|address| address.to_string()),
         _ => None,
     });
     let mut names = common_names.chain(alternatives).chain([subject.to_string()]);

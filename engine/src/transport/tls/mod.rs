@@ -6,9 +6,17 @@
 //! - This module is unused unless TLS is configured.
 //! - If the new files are unusable, the previous certificates stay in use.
 
+mod certificate;
+mod commands;
+mod diagnosis;
 pub(super) mod expiry;
+mod fault;
 pub(super) mod files;
 pub(super) mod identity;
+mod key;
+mod key_type;
+mod names;
+pub(super) mod own_chain;
 mod pem;
 pub(super) mod reason;
 pub(super) mod roles;
@@ -16,9 +24,10 @@ pub(super) mod roles;
 pub(crate) mod test_ca;
 #[cfg(test)]
 mod tests;
+mod trust;
+pub(super) mod verifier;
 
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -33,9 +42,9 @@ use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
 use crate::sys::paths;
-use expiry::Expiry;
 use files::{check, load, server_name, Loaded};
 use identity::Identity;
+use own_chain::OwnChain;
 use roles::Roles;
 
 /// The minimum interval between checks of the files. They are checked before a connection is made.
@@ -89,8 +98,8 @@ impl std::fmt::Debug for Tls {
 #[derive(Clone, Debug)]
 pub struct DialConfig {
     pub config: Arc<ClientConfig>,
-    /// The file of this side's certificate, for error messages.
-    pub cert: PathBuf,
+    /// For error messages.
+    pub own: Arc<OwnChain>,
     name: Option<ServerName<'static>>,
     roles: Arc<Roles>,
 }
@@ -202,10 +211,7 @@ impl Tls {
     pub async fn dialling(self: &Arc<Self>) -> (DialConfig, Option<News>) {
         let (loaded, news) = self.current().await;
         let name = server_name(&self.files.server_name);
-        (
-            DialConfig { config: loaded.client, cert: self.files.cert.clone(), name, roles: Arc::clone(&self.roles) },
-            news,
-        )
+        (DialConfig { config: loaded.client, own: loaded.own, name, roles: Arc::clone(&self.roles) }, news)
     }
 
     /// Returns the owner of a verified certificate.
@@ -213,13 +219,13 @@ impl Tls {
         Identity::of(chain, &self.roles)
     }
 
-    pub(super) fn cert_path(&self) -> &Path {
-        &self.files.cert
+    /// Returns the active certificate chain.
+    pub(super) fn own_chain(&self) -> Arc<OwnChain> {
+        Arc::clone(&lock(&self.present).loaded.own)
     }
 
-    /// Returns the expiry of the active certificate, followed by each intermediate's.
-    pub(super) fn expiries(&self) -> Vec<Expiry> {
-        lock(&self.present).loaded.expiries.clone()
+    pub(super) fn files(&self) -> &TlsFiles {
+        &self.files
     }
 
     pub async fn server_config(self: &Arc<Self>) -> (Arc<ServerConfig>, Option<News>) {

@@ -2,110 +2,13 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::path::Path;
 
-use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
+use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::{AlertDescription, Error};
 
-/// Returns why a certificate was rejected and what to do, as the end of a sentence that begins with "it" or "its
-/// certificate".
-pub fn certificate(error: &Error) -> String {
-    let Error::InvalidCertificate(why) = error else { return unusable(error) };
-    match why {
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired (according to this machine's clock); renew it, or correct the clock".into()
-        }
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet (according to this machine's clock); correct the clock, or wait".into()
-        }
-        CertificateError::UnknownIssuer => {
-            "is not signed by a CA in tls_ca; add its CA to that file, and any intermediates to the certificate's file"
-                .into()
-        }
-        CertificateError::BadSignature => {
-            "is not signed by a CA in tls_ca, although one has its issuer's name; if the CA was created again, use the \
-             same CA file everywhere and issue the certificate from it"
-                .into()
-        }
-        CertificateError::NotValidForNameContext { expected, presented } => {
-            let expected = expected.to_str();
-            match presented.iter().filter_map(|name| host(name)).collect::<Vec<_>>().as_slice() {
-                [] => format!(
-                    "has no host among its subject alternative names, and the common name does not count; issue one \
-                     for {expected}"
-                ),
-                hosts => format!(
-                    "is valid for {}, not {expected}: add that name to it, or set tls_server_name to one of its names",
-                    hosts.join(", ")
-                ),
-            }
-        }
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "has the wrong extended key usage; issue one with serverAuth to accept connections, and clientAuth to \
-             make them"
-                .into()
-        }
-        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
-        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            format!("uses an unsupported signature algorithm: {KINDS}")
-        }
-        CertificateError::BadEncoding => "is not a valid X.509 certificate; copy it again, or issue a new one".into(),
-        // rustls does not export the type of these errors, so they are recognised by name.
-        CertificateError::Other(other) => match words(&other.0).as_str() {
-            "unsupported cert version" => {
-                "is an X.509 version 1 certificate; issue a version 3 one, by giving it an extension such as \
-                 subjectAltName (-extfile in openssl x509)"
-                    .into()
-            }
-            "ca used as end entity" => {
-                "is a CA certificate; use one that the CA has issued (with CA:FALSE), and put it first in its file"
-                    .into()
-            }
-            "end entity used as ca" => {
-                "is signed by a certificate that is not a CA; issue it from one with CA:TRUE".into()
-            }
-            "unsupported critical extension" => {
-                "has an unsupported critical extension; issue one without it, or with it marked as not critical".into()
-            }
-            "path len constraint violated" => {
-                "has more intermediates than its CA's path length allows; issue it from a CA closer to the root".into()
-            }
-            "name constraint violation" => {
-                "has a name that its CA's name constraints forbid; issue it for other names, or from another CA".into()
-            }
-            _ => unusable(&other.0),
-        },
-        other => unusable(other),
-    }
-}
-
-fn unusable(error: &impl Debug) -> String {
-    format!("cannot be used ({}); issue a new one, for example with raftify_cli tls init", words(error))
-}
-
-/// Returns the host in a name that rustls formats as `DnsName("a.example")` or `IpAddress(10.0.0.1)`.
-fn host(name: &str) -> Option<&str> {
-    let quoted = name.strip_prefix("DnsName(").or_else(|| name.strip_prefix("IpAddress("))?;
-    Some(quoted.trim_matches(['"', ')']))
-}
-
-/// Spells out the variant of a rare error that has no explanation here: `BadRecordMac` becomes "bad record mac".
-fn words(error: &impl Debug) -> String {
-    let mut text = String::new();
-    let mut after_lowercase = false;
-    for letter in format!("{error:?}").chars().take_while(char::is_ascii_alphanumeric) {
-        if after_lowercase && letter.is_ascii_uppercase() {
-            text.push(' ');
-        }
-        after_lowercase = !letter.is_ascii_uppercase();
-        text.push(letter.to_ascii_lowercase());
-    }
-    text
-}
-
-/// Advice that lists the supported key types.
-pub const KINDS: &str =
-    "the keys of the CA and the certificate must be EC P-256 (signed with SHA-256 or SHA-384), EC P-384, Ed25519, \
-     or RSA of 2048 to 8192 bits";
+use super::fault::{words, Fault};
+use super::own_chain::OwnChain;
+use super::trust::Purpose;
 
 /// The side of a connection on which a failure is seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,16 +22,18 @@ pub enum Side {
 #[error("the server requires TLS; set tls_cert, tls_key and tls_ca on this side too")]
 pub struct Expected;
 
-/// Explains a handshake failure. `own` is the file of this side's certificate. Returns `None` if the failure is
-/// unrelated to TLS.
-pub fn handshake(error: &io::Error, side: Side, own: Option<&Path>) -> Option<String> {
+/// Explains a handshake failure. Returns `None` if the failure is unrelated to TLS.
+pub fn handshake(error: &io::Error, side: Side, own: Option<&OwnChain>) -> Option<String> {
     let inner = error.get_ref()?;
     if let Some(expected) = inner.downcast_ref::<Expected>() {
         return Some(expected.to_string());
     }
+    if let Some(fault) = inner.downcast_ref::<Fault>() {
+        return Some(format!("its certificate {fault}"));
+    }
     let error = inner.downcast_ref::<Error>()?;
     Some(match (error, side) {
-        (Error::InvalidCertificate(_), _) => format!("its certificate {}", certificate(error)),
+        (Error::InvalidCertificate(why), _) => format!("its certificate {}", Fault::unexplained(why)),
         (Error::NoCertificatesPresented, _) => "it presented no certificate; give it one from a CA in tls_ca".into(),
         (Error::InvalidMessage(_), Side::Dialled) => {
             "the server does not use TLS; configure a certificate there too, or remove it from this side".into()
@@ -143,13 +48,18 @@ pub fn handshake(error: &io::Error, side: Side, own: Option<&Path>) -> Option<St
 }
 
 /// Explains an alert with which the other side has ended the handshake.
-fn alerted(alert: AlertDescription, side: Side, own: &Path) -> String {
-    let own = own.display();
+fn alerted(alert: AlertDescription, side: Side, own: &OwnChain) -> String {
+    let rejected = format!("it rejected this {}'s certificate", if side == Side::Dialled { "side" } else { "node" });
+    if let Some(fault) = own_fault(alert, side, own) {
+        return format!("{rejected}, which {fault} (tls_cert is {})", own.cert_path.display());
+    }
+
+    let own = own.cert_path.display();
     let why = match alert {
         AlertDescription::CertificateExpired => {
             format!("which has expired or is not valid yet; renew {own}, or correct the clocks")
         }
-        AlertDescription::UnknownCA => format!("whose CA it does not trust; add the CA of {own} to its tls_ca"),
+        AlertDescription::UnknownCA => format!("whose CA it does not trust; add the CA of {own} to its tls_ca, and any intermediates to the certificate's file"),
         AlertDescription::DecryptError => format!(
             "whose signature it cannot verify; check that its tls_ca has the CA of {own}, and not another of that name"
         ),
@@ -171,7 +81,18 @@ fn alerted(alert: AlertDescription, side: Side, own: &Path) -> String {
         | AlertDescription::NoApplicationProtocol => return incompatible(&alert),
         _ => return broken(&alert),
     };
-    format!("it rejected this {}'s certificate, {why}", if side == Side::Dialled { "side" } else { "node" })
+    format!("{rejected}, {why}")
+}
+
+/// Returns the fault of this side's chain, if it would cause the alert that was received.
+fn own_fault(alert: AlertDescription, side: Side, own: &OwnChain) -> Option<String> {
+    // This alert depends on the other side's CAs, which may differ from ours.
+    if alert == AlertDescription::UnknownCA {
+        return None;
+    }
+    let purpose = if side == Side::Dialled { Purpose::Client } else { Purpose::Server(own.host.as_ref()?) };
+    let rejection = own.verify(purpose, UnixTime::now()).err()?;
+    (rejection.alert == Some(alert)).then_some(rejection.explanation)
 }
 
 fn incompatible(why: &impl Debug) -> String {

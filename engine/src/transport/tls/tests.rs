@@ -92,7 +92,7 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
             ca.issue(|p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
             &ca.pem,
             "tls_cert",
-            "is a CA certificate; use",
+            "is a CA certificate: the basicConstraints of",
         ),
         ("a namesake's CA", good(), &namesake.pem, "tls_cert", "although one has its issuer's name"),
         (
@@ -100,7 +100,7 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
             ca.issue(|p| p.custom_extensions = vec![critical]),
             &ca.pem,
             "tls_cert",
-            "unsupported critical extension; issue",
+            "unsupported critical extension: 1.2.3.4 in",
         ),
         ("a damaged CA", good(), &damaged, "tls_ca", "certificate 2 is not a valid X.509 certificate"),
         ("a client's", only(ExtendedKeyUsagePurpose::ClientAuth), &ca.pem, "tls_cert", "serverAuth"),

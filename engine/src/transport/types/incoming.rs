@@ -12,6 +12,7 @@ use crate::cluster::NodeId;
 use crate::core::Probe;
 use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
+use crate::status::CertificatePath;
 use crate::tasks::TaskOutcome;
 use crate::wire::{Hello, Item, SnapshotHeader, Welcome};
 
@@ -90,11 +91,12 @@ pub enum Incoming {
         lane: Lane,
         why: Unreachable,
     },
-    /// When the node's certificate expires and is due for renewal, in seconds since 1970. Sent at startup and after
-    /// each reload.
+    /// When the node's certificate expires and is due for renewal, in seconds since 1970. Sent at startup, after
+    /// each reload, and once a minute.
     CertificateExpiry {
         expires: Option<u64>,
         renewal_due: Option<u64>,
+        path: Option<Box<CertificatePath>>,
     },
     /// All streams to and from the peer have closed, and the address at which it was last reached has refused a
     /// connection (S31, fast failover). No frame from those streams follows. Repeated for each refusal.

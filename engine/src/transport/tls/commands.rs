@@ -1,0 +1,124 @@
+//! The commands that error messages recommend. They are made only from this side's own files, never from what a peer
+//! has sent.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use tokio_rustls::rustls::pki_types::ServerName;
+use x509_parser::asn1_rs::{Any, Tag};
+use x509_parser::extensions::GeneralName;
+use x509_parser::objects::{oid2abbrev, oid_registry};
+use x509_parser::parse_x509_certificate;
+
+use super::certificate::{openssl_form, Certificate};
+use super::key::der_members;
+use super::names::host_entry;
+
+const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout new-key.pem";
+const JKS_MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
+
+/// What a setting's file should contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    Chain,
+    Cas,
+    Key,
+}
+
+/// Returns a command that requests a replacement for `leaf`, for the key in `key` or else a new one. The request keeps
+/// the subject and the names, since a certificate that loses its role gains all rights. `host` is `None` for a client.
+pub fn request(leaf: &Certificate<'_>, key: Option<&Path>, host: Option<&ServerName<'_>>) -> Option<String> {
+    let mut names: Vec<String> = leaf.alternative_names().iter().filter_map(corrected).collect();
+    names.extend(host.map(host_entry).filter(|entry| !names.contains(entry)));
+    if names.iter().any(|name| name.contains([',', '$', '#', '"', '\'', '\\'])) {
+        return None; // openssl would read these as syntax
+    }
+
+    let key = key.map_or(NEW_KEY.into(), |path| format!("-key {}", shell_path(path)));
+    let usage = if host.is_some() { "serverAuth,clientAuth" } else { "clientAuth" };
+    let mut command = format!("openssl req -new {key} -utf8 -subj {}", shell_word(&subject(leaf)));
+    if !names.is_empty() {
+        command += &format!(" -addext {}", shell_word(&format!("subjectAltName={}", names.join(","))));
+    }
+    command += &format!(" -addext extendedKeyUsage={usage} -out new.csr");
+    (!command.contains(char::is_control)).then_some(command)
+}
+
+fn corrected(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(text) if text.parse::<IpAddr>().is_ok() => Some(format!("IP:{text}")),
+        other => openssl_form(other),
+    }
+}
+
+fn subject(leaf: &Certificate<'_>) -> String {
+    let attributes = leaf.fields.subject().iter_attributes().filter_map(|attribute| {
+        let kind = match oid2abbrev(attribute.attr_type(), oid_registry()) {
+            Ok(short @ ("CN" | "C" | "L" | "ST" | "O" | "OU" | "DC")) => short.to_owned(),
+            _ => attribute.attr_type().to_id_string(),
+        };
+        let value = attribute.as_str().ok()?.replace('\\', "\\\\").replace('/', "\\/").replace('+', "\\+");
+        Some(format!("{kind}={value}"))
+    });
+    format!("/{}", attributes.collect::<Vec<_>>().join("/"))
+}
+
+pub fn decrypt_key(path: &Path) -> String {
+    format!("openssl pkey -in {} -out new-key.pem", shell_path(path))
+}
+
+/// Says what a file without the `wanted` PEM sections is, and how to convert it.
+pub fn conversion(path: &Path, bytes: &[u8], wanted: Content) -> Option<String> {
+    let file = shell_path(path);
+    let has_label = |label: &str| String::from_utf8_lossy(bytes).contains(&format!("-----BEGIN {label}-----"));
+    let from_pkcs12 = |file: &str| match wanted {
+        Content::Chain => format!("openssl pkcs12 -in {file} -nokeys -out new.pem"),
+        Content::Cas => format!("openssl pkcs12 -in {file} -nokeys -cacerts -out new.pem"),
+        Content::Key => format!("openssl pkcs12 -in {file} -nocerts -nodes -out new-key.pem"),
+    };
+
+    let (format, command) = match (wanted, der_outline(bytes).as_slice()) {
+        _ if bytes.starts_with(&JKS_MAGIC) => {
+            let export = format!("keytool -importkeystore -srckeystore {file} -destkeystore new.p12");
+            ("a Java keystore", format!("{export} && {}", from_pkcs12("new.p12")))
+        }
+        (_, [Tag::Integer, Tag::Sequence] | [Tag::Integer, Tag::Sequence, Tag::Sequence]) => {
+            ("a PKCS#12 keystore", from_pkcs12(&file))
+        }
+        (Content::Key, [Tag::Integer, ..] | [Tag::Sequence, Tag::OctetString]) => {
+            ("a key in DER format", format!("openssl pkey -inform DER -in {file} -out new-key.pem"))
+        }
+        (Content::Key, _) => return None,
+        (_, [Tag::Oid, _]) => {
+            ("a PKCS#7 bundle", format!("openssl pkcs7 -inform DER -in {file} -print_certs -out new.pem"))
+        }
+        _ if has_label("PKCS7") => ("a PKCS#7 bundle", format!("openssl pkcs7 -in {file} -print_certs -out new.pem")),
+        _ if has_label("TRUSTED CERTIFICATE") => {
+            ("a certificate with OpenSSL's trust settings", format!("openssl x509 -in {file} -out new.pem"))
+        }
+        _ if has_label("CERTIFICATE REQUEST") || has_label("NEW CERTIFICATE REQUEST") => {
+            return Some("it is a certificate request; have your CA sign it, and use the result".into());
+        }
+        _ if parse_x509_certificate(bytes).is_ok() => {
+            ("a certificate in DER format", format!("openssl x509 -inform DER -in {file} -out new.pem"))
+        }
+        _ => return None,
+    };
+    Some(format!("it is {format}; convert it with `{command}`"))
+}
+
+/// Returns the types of the members of a DER sequence, which tell the common formats apart.
+fn der_outline(bytes: &[u8]) -> Vec<Tag> {
+    der_members(bytes).unwrap_or_default().iter().map(Any::tag).collect()
+}
+
+fn shell_path(path: &Path) -> String {
+    shell_word(&path.to_string_lossy())
+}
+
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-=:,@".contains(letter)) {
+        return text.into();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

@@ -1,0 +1,202 @@
+"""Files as openssl and keytool write them either work, or get an error with a command that makes them work."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+
+from raftify_ffi import Raft, RaftServiceClient, TlsConfig, TlsError
+from support.harness import free_addrs, nodes_in_one_loop, quick_config
+from support.infrastructure.chains import LOOPBACK, issue, issue_ca, save
+from support.plugins.skips import need
+from support.polling import TIMEOUT
+from support.running.processes import run_command
+from support.state_machines.stores import KeyValue
+
+SIGN = "openssl x509 -req -in new.csr -CA ca.pem -CAkey ca-key.pem -copy_extensions copyall -out cert.pem"
+NAMES = "-addext subjectAltName=IP:127.0.0.1,URI:raftify-role:node"
+#: Answers the prompts for passwords, which openssl reads from the terminal.
+PASSWORDS = """
+openssl() { command openssl "$@" -passin pass:secret; }
+keytool() { command keytool "$@" -srcstorepass secret -deststorepass secret; }
+"""
+
+
+def request(options: str = NAMES, key: str = "-key key.pem") -> str:
+    return f'openssl req -new {key} -utf8 -subj "/O=Ann\'s \\/ Köln/CN=node" {options} -out new.csr'
+
+
+def with_new_key(algorithm: str) -> str:
+    return f"{request(key=f'-newkey {algorithm} -nodes -keyout key.pem')} && {SIGN}"
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    """Has working files. Its name needs quoting in a command."""
+    need("openssl")
+    directory, root = tmp_path / "Ann's files", issue_ca("root")
+    node = issue("node", root, LOOPBACK)
+    save(directory, node, [node], [root])
+    (directory / "ca-key.pem").write_bytes(root.key_pem)
+    return directory
+
+
+def files_in(directory: Path) -> TlsConfig:
+    return TlsConfig(directory / "cert.pem", directory / "key.pem", directory / "ca.pem")
+
+
+def shell(directory: Path, commands: str) -> None:
+    done = run_command(["bash", "-euo", "pipefail", "-c", commands], directory)
+    assert done.returncode == 0, f"{commands}\n{done.stderr}"
+
+
+async def refusal(directory: Path, tls: TlsConfig) -> str:
+    with pytest.raises(TlsError) as caught:
+        await Raft.build(1, free_addrs(1)[0], KeyValue(), quick_config(directory, tls=tls)).run()
+    return str(caught.value)
+
+
+def command_in(message: str) -> str:
+    (command,) = re.findall("`(.*?)`", message)
+    return command
+
+
+async def assert_works(directory: Path, tls: TlsConfig) -> None:
+    async with (
+        nodes_in_one_loop(directory, 1, KeyValue, tls=tls) as (node,),
+        RaftServiceClient.connect(node.addr, tls=tls) as client,
+    ):
+        await client.propose(b"a=1", timeout=TIMEOUT)
+
+
+def rewrite_key(options: str) -> str:
+    return f"openssl ec -in key.pem {options} -out new && mv new key.pem"
+
+
+TO_PKCS8 = "openssl pkcs8 -topk8 -nocrypt -in key.pem -out new && mv new key.pem"
+EXPORT = (
+    "openssl pkcs12 -export -in cert.pem -inkey key.pem -certfile ca.pem -name Köln -passout pass:secret -out store"
+)
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        pytest.param(f"{rewrite_key('-no_public')} && {TO_PKCS8}", id="P-256 without its public key"),
+        pytest.param(
+            f"{with_new_key('ec -pkeyopt ec_paramgen_curve:P-384')} && {rewrite_key('-no_public')}",
+            id="P-384 without its public key",
+        ),
+        pytest.param(rewrite_key("-conv_form compressed"), id="compressed public key"),
+        pytest.param(rewrite_key("-param_enc explicit"), id="explicit curve"),
+        pytest.param(
+            f"{EXPORT} && openssl pkcs12 -in store -passin pass:secret -nodes | tee key.pem > cert.pem",
+            id="bag attributes",
+        ),
+    ],
+)
+async def test_a_valid_key_works_however_it_is_written(directory: Path, commands: str) -> None:
+    shell(directory, commands)
+    await assert_works(directory, files_in(directory))
+
+
+async def test_a_key_without_its_public_key_does_not_fit_another_certificate(directory: Path) -> None:
+    (directory / "key.pem").write_bytes(issue("other", None).key_pem)
+    shell(directory, rewrite_key("-no_public"))
+    assert "is not the key of the certificate" in await refusal(directory, files_in(directory))
+
+
+@pytest.mark.parametrize(
+    ("commands", "reason"),
+    [
+        (f"{request(NAMES.replace('IP:', 'DNS:'))} && {SIGN}", "lists 127.0.0.1 as a DNS name"),
+        (f"{request(NAMES.replace('IP:127.0.0.1', 'DNS:a.example'))} && {SIGN}", "lacks IP:127.0.0.1"),
+        (f"{request(f'{NAMES} -addext extendedKeyUsage=serverAuth')} && {SIGN}", "lacks clientAuth"),
+        (f"{request(f'{NAMES} -addext 1.2.3.4=critical,ASN1:NULL')} && {SIGN}", "critical extension: 1.2.3.4"),
+        (f"{request()} && {SIGN} -sha512", "is signed with ecdsa-with-SHA512, and its issuer's key is EC P-256"),
+        (with_new_key("rsa:1024"), "is RSA of 1024 bits, which is not supported"),
+        (with_new_key("ec -pkeyopt ec_paramgen_curve:P-521"), "is EC P-521, which is not supported"),
+        (f"{rewrite_key('-conv_form compressed')} && {request()} && {SIGN}", "is EC with a compressed point"),
+        pytest.param(with_new_key("rsa:2560"), "is RSA of 2560 bits, which is not", marks=pytest.mark.deep),
+        pytest.param(with_new_key("rsa:5120"), "is RSA of 5120 bits, which is not", marks=pytest.mark.deep),
+    ],
+    ids=lambda value: "" if "openssl" in value else value,
+)
+async def test_the_request_in_an_error_cures_it_and_keeps_the_subject_and_the_role(
+    directory: Path, commands: str, reason: str
+) -> None:
+    shell(directory, commands)
+    subject = x509.load_pem_x509_certificate((directory / "cert.pem").read_bytes()).subject
+    message = await refusal(directory, files_in(directory))
+    assert reason in message
+
+    shell(directory, f"{command_in(message)} && {SIGN} && if [ -e new-key.pem ]; then mv new-key.pem key.pem; fi")
+    assert x509.load_pem_x509_certificate((directory / "cert.pem").read_bytes()).subject == subject
+    await assert_works(directory, replace(files_in(directory), require_role=True))
+
+
+PKCS7 = "openssl crl2pkcs7 -nocrl -certfile ca.pem -certfile cert.pem -out store"
+TRUSTSTORE = "keytool -importcert -noprompt -file ca.pem -keystore store -storepass secret"
+JKS = (
+    f"{EXPORT}.p12 && keytool -importkeystore -srckeystore store.p12 -srcstorepass secret -destkeystore store "
+    "-deststoretype JKS -deststorepass secret"
+)
+
+
+@pytest.mark.parametrize(
+    ("setting", "commands", "reason"),
+    [
+        ("ca", "openssl x509 -in ca.pem -outform DER -out store", "a certificate in DER format"),
+        ("ca", "openssl x509 -in ca.pem -trustout -out store", "trust settings"),
+        ("cert", PKCS7, "PKCS#7"),
+        ("cert", f"{PKCS7} -outform DER", "PKCS#7"),
+        ("cert", EXPORT, "PKCS#12"),
+        ("key", EXPORT, "PKCS#12"),
+        ("ca", EXPORT, "PKCS#12"),
+        ("key", "openssl pkey -in key.pem -outform DER -out store", "a key in DER format"),
+        ("key", "openssl pkey -in key.pem -aes128 -passout pass:secret -out store", "the key is encrypted"),
+        pytest.param("ca", TRUSTSTORE, "PKCS#12", marks=pytest.mark.deep),
+        pytest.param("key", JKS, "Java keystore", marks=pytest.mark.deep),
+    ],
+    ids=lambda value: "" if "openssl" in value else value,
+)
+async def test_the_conversion_in_an_error_cures_it(directory: Path, setting: str, commands: str, reason: str) -> None:
+    if "keytool" in commands:
+        need("keytool")
+    shell(directory, commands)
+    message = await refusal(directory, replace(files_in(directory), **{setting: directory / "store"}))
+    assert reason in message
+
+    has_password = "secret" in commands
+    shell(directory, (PASSWORDS if has_password else "") + command_in(message))
+    converted = directory / ("new-key.pem" if setting == "key" else "new.pem")
+    await assert_works(directory, replace(files_in(directory), **{setting: converted}))
+
+
+async def test_a_weak_key_of_the_ca_is_not_called_a_wrong_signature(directory: Path) -> None:
+    make_ca = "openssl req -x509 -newkey rsa:1024 -nodes -subj /CN=weak -keyout ca-key.pem -out ca.pem"
+    shell(directory, f"{make_ca} && {request()} && {SIGN}")
+    message = await refusal(directory, files_in(directory))
+    assert 'the public key of "CN=weak" (certificate 1 of tls_ca) is RSA of 1024 bits' in message
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("algorithm", ["EC -groupname secp256r1", "EC -groupname secp384r1", "Ed25519", "RSA"])
+async def test_the_files_of_keytool_work(directory: Path, algorithm: str) -> None:
+    need("keytool")
+    keytool = "keytool -keystore store -storepass secret"
+    shell(
+        directory,
+        f"""
+        {keytool} -genkeypair -alias ca -keyalg {algorithm} -dname CN=ca -ext bc:c
+        {keytool} -genkeypair -alias node -keyalg {algorithm} -dname CN=node -signer ca -ext san=ip:127.0.0.1
+        {keytool} -exportcert -alias ca -rfc -file ca.pem
+        {keytool} -delete -alias ca
+        openssl pkcs12 -in store -passin pass:secret -nodes | tee key.pem > cert.pem
+        """,
+    )
+    await assert_works(directory, files_in(directory))
