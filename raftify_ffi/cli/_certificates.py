@@ -10,7 +10,9 @@ import datetime
 import ipaddress
 import os
 import re
+import shlex
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -32,6 +34,7 @@ _OLDEST_CRYPTOGRAPHY: Final = 42
 _ROLE_PREFIX: Final = "raftify-role:"
 _FILE_NAME_PATTERN: Final = re.compile(r"(?!ca$)(?!.*-key$)[A-Za-z0-9][A-Za-z0-9._-]*")
 CA_DAYS: Final = 3650
+_CERTIFICATE_PATTERN: Final = re.compile(rb"-----BEGIN (?:X509 )?CERTIFICATE-----.*?-----END [^-]*-----", re.DOTALL)
 _HOST_NAME_PATTERN: Final = re.compile(
     r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_-]{0,62})(\.[A-Za-z0-9_]([A-Za-z0-9_-]{0,62}))*"
 )
@@ -107,6 +110,30 @@ def _read_pem(path: Path) -> bytes:
     return bytes(byte for byte in path.read_bytes() if 0 < byte < 0x80).replace(b"\r\n", b"\n").replace(b"\r", b"\n")
 
 
+def _read_certificates(path: Path) -> list[x509.Certificate]:
+    """Returns the valid certificates in a file, of which there is at least one."""
+    from cryptography import x509
+
+    found = []
+    for section in _CERTIFICATE_PATTERN.findall(_read_pem(path)):
+        with suppress(ValueError, x509.InvalidVersion):
+            found.append(x509.load_pem_x509_certificate(section))
+    if not found:
+        raise CliError(
+            f"{path}: not a valid certificate in PEM format; restore the file, or convert it with openssl x509"
+        )
+    return found
+
+
+def _belongs_to(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> bool:
+    from cryptography.exceptions import UnsupportedAlgorithm
+
+    try:
+        return certificate.public_key() == key.public_key()
+    except (UnsupportedAlgorithm, ValueError):
+        return False
+
+
 class Authority:
     """The CA of one cluster, in a directory."""
 
@@ -115,14 +142,39 @@ class Authority:
         self._days = days
         self._now = datetime.datetime.now(datetime.timezone.utc)
         key, made = self._key("ca")
-        certificate = self._certificate("ca")
-        if certificate is None:
-            if not made:
-                raise CliError(f"{directory}: has ca-key.pem but no ca.pem; restore ca.pem, or use another directory")
-            certificate = self._issue("ca", [], None, key)
-        elif certificate.public_key() != key.public_key():
+        if (directory / "ca.pem").exists():
+            trusted = _read_certificates(directory / "ca.pem")
+        elif made:
+            trusted = [self._issue("ca", [], None, key)]
+        else:
+            raise CliError(f"{directory}: has ca-key.pem but no ca.pem; restore ca.pem, or use another directory")
+
+        # While a CA is replaced or renewed, the file has several.
+        matching = [certificate for certificate in trusted if _belongs_to(certificate, key)]
+        if not matching:
             raise CliError(f"{directory}: ca-key.pem does not match ca.pem; restore the matching key")
-        self._signer, self._ca = key, certificate
+        self._signer = key
+        self._ca: x509.Certificate = max(matching, key=lambda certificate: certificate.not_valid_after_utc)
+        self._is_first_in_file = trusted[0] in matching
+
+    def expiry_warning(self) -> str:
+        """Returns a warning if the CA expires before a new certificate would, and otherwise an empty string."""
+        expires = self._ca.not_valid_after_utc
+        if expires <= self._now:
+            problem = f"expired on {expires:%Y-%m-%d}, so it cannot issue certificates"
+        elif expires.date() < (self._now + datetime.timedelta(days=self._days)).date():
+            problem = f"expires on {expires:%Y-%m-%d}, so new certificates end then, and not after {self._days} days"
+        else:
+            return ""
+        return f"the CA in {self.directory / 'ca.pem'} {problem}; {self._renewal_advice()}"
+
+    def _renewal_advice(self) -> str:
+        replace = "create a new CA in another directory"
+        # openssl reads only the first certificate of a file, and would turn an intermediate into a root.
+        if not self._is_first_in_file or self._ca.issuer != self._ca.subject:
+            return f"add its renewed certificate to that file, or {replace}"
+        ca, key = (shlex.quote(str(self.directory / name)) for name in ("ca.pem", "ca-key.pem"))
+        return f"renew it with `openssl x509 -in {ca} -signkey {key} -days {CA_DAYS} >> {ca}`, or {replace}"
 
     def _key(self, name: str) -> tuple[ec.EllipticCurvePrivateKey, bool]:
         """Returns the key of that name, and whether it was made now."""
@@ -149,17 +201,12 @@ class Authority:
         return key, True
 
     def _certificate(self, name: str) -> x509.Certificate | None:
-        from cryptography import x509
-
         path = self.directory / f"{name}.pem"
         if not path.exists():
             return None
-        try:
-            return x509.load_pem_x509_certificate(_read_pem(path))
-        except ValueError as error:
-            raise CliError(
-                f"{path}: not a valid certificate in PEM format; restore the file, or convert it with openssl x509"
-            ) from error
+        chain = _read_certificates(path)
+        issuers = {certificate.issuer for certificate in chain}
+        return next((certificate for certificate in chain if certificate.subject not in issuers), chain[0])
 
     def _issue(
         self, name: str, hosts: Sequence[str], role: str | None, key: ec.EllipticCurvePrivateKey
@@ -227,6 +274,8 @@ class Authority:
             if not (self.directory / f"{name}-key.pem").exists():
                 raise CliError(f"{self.directory / name}-key.pem is missing; restore it, or remove {name}.pem as well")
             made = False
+        elif self._ca.not_valid_after_utc <= self._now:
+            raise CliError(self.expiry_warning())
         else:
             certificate, made = self._issue(name, hosts, role, self._key(name)[0]), True
         return {
@@ -304,7 +353,7 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
     Until you use --client, all clients share a certificate named `client`, which has no role and therefore all rights.
 
     Existing files are kept, so you can run the command again to add a node. If a certificate was removed, a new one
-    is issued for the same key.
+    is issued for the same key. No certificate outlasts the CA. If ca.pem has several CAs, the one of ca-key.pem signs.
     """
     if not hosts and not clients:
         raise InvalidUsage("--host is missing; name each node, for example --host node-1=10.0.0.1")
@@ -331,8 +380,9 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
         made += [authority.provide(name, [], role) for name, role in roles.items()]
     except OSError as error:
         raise CliError(f"{error.filename or folder}: {error.strerror}; choose a writable directory") from error
+    warning = authority.expiry_warning()
     if _render.wants_json(output):
-        _render.print_json({"directory": str(folder), "certificates": made})
+        _render.print_json({"directory": str(folder), "certificates": made, "warning": warning or None})
         return
     for one in made:
         details = ", ".join(one["hosts"]) or one["role"]
@@ -342,6 +392,8 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
             _render.paragraph(f"{who}: expired on {one['until']}; {remedy}")
         else:
             _render.paragraph(f"{who}: {'created' if one['made'] else 'already exists'}, valid until {one['until']}")
+    if warning:
+        _render.console().print(_render.styled(f"warning: {warning}", style="yellow"), soft_wrap=True)
     _render.paragraph(
         f"Each node and client needs three files from {folder}: ca.pem, NAME.pem and NAME-key.pem. Do not copy "
         "ca-key.pem to the nodes."

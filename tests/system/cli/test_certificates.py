@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 import stat
 import subprocess
 import sys
@@ -9,7 +11,10 @@ from pathlib import Path
 
 from raftify_ffi import RaftServiceClient, TlsConfig
 from support.harness import nodes_in_one_loop
+from support.infrastructure.chains import issue_ca
+from support.plugins.skips import need
 from support.running.cli_runner import raftify_cli
+from support.running.processes import run_command
 from support.running.terminals import in_terminal
 from support.state_machines.stores import KeyValue
 
@@ -47,3 +52,27 @@ def test_sentences_keep_their_words_whole_in_a_terminal(tmp_path: Path) -> None:
     assert max(map(len, lines)) <= 80 and " ".join(told.split()).endswith(
         "NAME-key.pem. Do not copy ca-key.pem to the nodes."
     )
+
+
+async def test_an_expired_ca_issues_nothing_until_the_command_in_the_error_renews_it(tmp_path: Path) -> None:
+    need("openssl")
+    made, expired = tmp_path / "ca", issue_ca("ours", days=(-400, -2))
+    made.mkdir()
+    (made / "ca.pem").write_bytes(expired.pem)
+    (made / "ca-key.pem").write_bytes(expired.key_pem)
+    refused = tls_init(tmp_path, "node=127.0.0.1", output="table")
+    assert refused.returncode == 1 and "the CA in ca/ca.pem expired on" in refused.stderr
+    assert not (made / "node-key.pem").exists()
+
+    (command,) = re.findall("`(.*?)`", refused.stderr)
+    assert run_command(["sh", "-c", command], tmp_path).returncode == 0
+    assert json.loads(tls_init(tmp_path, "node=127.0.0.1").stdout)["warning"] is None
+
+    # The CA has kept its name and its key, so a machine that still has the old file accepts the new certificates.
+    (made / "ca.pem").write_bytes(expired.pem)
+    async with (
+        nodes_in_one_loop(tmp_path, 1, KeyValue, tls=files(made, "node")) as (node,),
+        RaftServiceClient.connect(node.addr, tls=files(made, "client")) as client,
+    ):
+        await client.propose(b"a=1", timeout=60)
+    assert tls_init(tmp_path, "node=127.0.0.1").returncode == 0, "nothing needs to be issued"

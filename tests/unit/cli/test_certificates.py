@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from raftify_ffi import RaftServiceClient, TlsConfig
 from raftify_ffi.cli._certificates import Authority, parse_hosts
 from raftify_ffi.cli._exit import CliError
 from support.harness import nodes_in_one_loop
+from support.infrastructure.chains import issue_ca
 from support.polling import TIMEOUT
 from support.running.cli_runner import raftify_cli
 from support.state_machines.stores import KeyValue
@@ -130,3 +133,27 @@ def test_nothing_is_issued_from_a_damaged_directory(
     done = tls_init(tmp_path, "a=127.0.0.1", "b=127.0.0.2")
     assert done.returncode != 0 and said in done.stderr
     assert not (made / "b.pem").exists()
+
+
+@pytest.mark.parametrize("position", [0, 1, 2])
+def test_the_ca_that_matches_the_key_and_lasts_longest_signs(tmp_path: Path, position: int) -> None:
+    ours = issue_ca("ours")
+    cas = [issue_ca("old"), issue_ca("ours", key=ours.key, days=(-400, -1))]
+    cas.insert(position, ours)
+    (tmp_path / "ca").mkdir()
+    (tmp_path / "ca/ca.pem").write_bytes(b"".join(ca.pem for ca in cas))
+    (tmp_path / "ca/ca-key.pem").write_bytes(ours.key_pem)
+
+    assert json.loads(tls_init(tmp_path, "a=127.0.0.1").stdout)["warning"] is None
+    x509.load_pem_x509_certificate((tmp_path / "ca/a.pem").read_bytes()).verify_directly_issued_by(ours.certificate)
+
+
+def test_a_lifetime_that_the_ca_cuts_short_is_reported(tmp_path: Path) -> None:
+    ca = issue_ca("ours", days=(-400, 20))
+    (tmp_path / "ca").mkdir()
+    (tmp_path / "ca/ca.pem").write_bytes(ca.pem)
+    (tmp_path / "ca/ca-key.pem").write_bytes(ca.key_pem)
+
+    expected = f"expires on {ca.certificate.not_valid_after_utc:%Y-%m-%d}, so new certificates end then"
+    assert expected in tls_init(tmp_path, "a=127.0.0.1", output="table").stdout
+    assert expected in json.loads(tls_init(tmp_path, "b=127.0.0.1").stdout)["warning"]
