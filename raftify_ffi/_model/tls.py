@@ -31,7 +31,7 @@ class TlsConfig:
     that is logged and the old ones stay in use.
     """
 
-    #: This side's certificate, followed by any intermediate certificates.
+    #: This side's certificate and any intermediate certificates, in any order.
     cert: str | os.PathLike[str]
     #: The certificate's private key, unencrypted.
     key: str | os.PathLike[str]
@@ -117,17 +117,29 @@ def checked_tls(value: object) -> TlsConfig | None:
     return value
 
 
-def certificate_warning(node_id: int, expires: float, renewal_due: float | None, now: float) -> str:
-    """Returns the warning about a node's certificate that has expired or is about to, or else an empty string. All
-    times are Unix times.
+def expiry_phrase(expires: float, renewal_due: float | None, now: float) -> str:
+    """Says when a certificate expires if its renewal is due, and otherwise returns an empty string. All times are Unix
+    times.
     """
     if now < (expires - _DEFAULT_WARNING_S if renewal_due is None else renewal_due):
         return ""
     left = expires - now
     if left <= 0:
-        when = "has expired"
-    elif left <= 3600:
-        when = "expires within an hour"
-    else:
-        when = f"expires in {left // _DAY_S:.0f} days" if left >= 2 * _DAY_S else "expires within 2 days"
+        return "has expired"
+    if left <= 3600:
+        return "expires within an hour"
+    return f"expires in {left // _DAY_S:.0f} days" if left >= 2 * _DAY_S else "expires within 2 days"
+
+
+def certificate_warning(
+    node_id: int, expires: float, renewal_due: float | None, now: float, intermediate: str | None = None
+) -> str:
+    """Returns the warning about a node's certificate, or the `intermediate` in its chain, that has expired or is about
+    to. Otherwise returns an empty string.
+    """
+    when = expiry_phrase(expires, renewal_due, now)
+    if not when:
+        return ""
+    if intermediate is not None:
+        when = f"has an intermediate that {when} ({intermediate})"
     return f"the certificate of node {node_id} {when}; replace its files, which needs no restart"

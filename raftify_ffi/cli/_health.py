@@ -62,9 +62,10 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     """Check that the cluster has a leader, and that every member answers, reports no error, and applies the leader's
     current log within --timeout. The members' states must not be known to differ. Addresses that belong to no member
     are ignored. A state at 80% of its quota adds a warning, and one that has reached an enforced quota is unhealthy.
-    A node's certificate adds a warning when it is due for renewal, and is unhealthy once it has expired. So is an SQL
-    transaction that has blocked other writers for longer than write_timeout, a write-ahead log that another
-    process keeps above max_wal_bytes, and a background task that keeps failing, such as taking snapshots.
+    A node's certificate, or an intermediate that it needs, adds a warning when it is due for renewal, and is unhealthy
+    once it has expired. So is an SQL transaction that has blocked other writers for longer than write_timeout, a
+    write-ahead log that another process keeps above max_wal_bytes, and a background task that keeps failing, such as
+    taking snapshots. An expired CA only adds a warning.
     A cluster that has kept rejecting calls for overload for 5 seconds is unhealthy too, unless only calls with a timeout
     well below a second fail.
 

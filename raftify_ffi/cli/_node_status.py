@@ -14,6 +14,17 @@ from ._cluster import CONNECTION_LIMIT_ADVICE, connected
 from ._exit import CliError, ExitCode
 
 
+@dataclass(frozen=True)
+class CertificatePath:
+    """The path from a node's certificate to a CA. Names are subjects in quotes, and times are Unix times."""
+
+    #: The intermediate that has to be renewed before the node's own certificate, if there is one.
+    intermediate: str | None = None
+    ca: str | None = None
+    ca_expires: int | None = None
+    ca_renewal_due: int | None = None
+
+
 @dataclass(frozen=True, repr=False)
 class NodeStatus(Status):
     """A `Status` with the fields that only the CLI reads. The node may run an older or a newer release."""
@@ -26,6 +37,8 @@ class NodeStatus(Status):
     switch_check_index: int | None = None
     #: Set while the node is held back because its state is invalid.
     canary: dict[str, Any] | None = None
+    #: None without TLS, and on a node of 0.8.0 or earlier.
+    certificate_path: CertificatePath | None = None
     #: The status as the node sent it, including unknown fields. It is only for output.
     raw: dict[str, Any] = field(default_factory=dict)
 

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from .._errors import PermissionDenied, TlsError
 from .._model.quota import quota_usage, quota_warning
 from .._model.status import PeerStatus, QuotaStatus, Role, not_joined
 from .._model.store_kind import STORE_MISMATCH_ADVICE
-from .._model.tls import certificate_warning
 from . import _differences, _render
 from ._cluster import CONNECTION_LIMIT_ADVICE, split_addrs
 from ._exit import CliError, ExitCode, code_of, one_line
+from ._expiry import expiries
 from ._node_status import NodeStatus, node_status
 
 if TYPE_CHECKING:
@@ -60,6 +61,10 @@ class View:
     known: Mapping[str, int] = field(default_factory=dict)
     #: The members that did not catch up with the leader in time, each with a description.
     behind: Mapping[int, str] = field(default_factory=dict)
+    #: The addresses that gave no status because of a certificate, ours or theirs. Something is running there.
+    rejecting: Collection[str] = ()
+    #: The Unix time before the first connection was made.
+    connected_at: float | None = None
 
     @property
     def statuses(self) -> list[NodeStatus]:
@@ -189,17 +194,6 @@ class View:
         peers = (status.peers[node] for status in self.statuses if node in status.peers)
         return next((peer.release for peer in peers if peer.release), None)
 
-    def certificates(self) -> tuple[list[str], list[str]]:
-        """Returns a description of each certificate that has expired, and of each that is about to."""
-        expired: list[str] = []
-        expiring: list[str] = []
-        now = time.time()
-        for status in self.statuses:
-            expires, due = status.certificate_expires, status.certificate_renewal_due
-            if expires is not None and (text := certificate_warning(status.node_id, expires, due, now)):
-                (expired if expires <= now else expiring).append(text)
-        return expired, expiring
-
     def is_full(self) -> bool:
         """Returns whether the cluster rejects writes because of the quota."""
         quota = self.quota()
@@ -214,11 +208,12 @@ class View:
     def newest(self) -> NodeStatus | None:
         """Returns the answer with the highest term, and among these the leader's if there is one.
         It describes the cluster best."""
-        return max(
-            self.statuses,
-            key=lambda s: (s.role not in (Role.REMOVED, Role.WAITING), s.term, s.is_leader, s.commit_index),
-            default=None,
-        )
+
+        def rank(status: NodeStatus) -> tuple[int, ...]:
+            is_member = status.role not in (Role.REMOVED, Role.WAITING)
+            return is_member, status.term, status.is_leader, _hears_leader(status), status.commit_index
+
+        return max(self.statuses, key=rank, default=None)
 
     def member_status(self) -> NodeStatus:
         """Like `newest`, but raises `CliError` unless a member has answered."""
@@ -269,8 +264,8 @@ class View:
         return found
 
     def _hears(self, peer: PeerStatus) -> bool:
-        """Returns whether the leader hears from that member. If the member was silent when it was
-        asked from here, the leader must have heard from it since."""
+        """Returns whether a node hears from that member. If the member was silent when it was
+        asked from here, the node must have heard from it since."""
         limit = self.asked.get(peer.addr, MAX_SILENCE_S)
         return peer.connected and (peer.last_seen or 0.0) < limit
 
@@ -286,7 +281,26 @@ class View:
             only_refuses_clients = peer.addr in full and peer.connected
             if is_heard_by_leader or only_refuses_clients:
                 up.add(node)
+        if (leader := self._leader_out_of_reach()) is not None:
+            views = (status.peers[leader] for status in self.statuses if leader in status.peers)
+            if any(map(self._hears, views)):
+                up.add(leader)
         return up & (set(newest.voters) - self._waiting())
+
+    def _leader_out_of_reach(self) -> int | None:
+        """Returns a leader that has not answered, but that a member hears from. Only a leader knows which voters are
+        up, and by default it steps down without a majority."""
+        if any(status.is_leader for status in self.statuses):
+            return None
+        answering = {status.node_id for status in self.statuses}
+        followed = (status.leader_id for status in self.statuses if _hears_leader(status))
+        return next((leader for leader in followed if leader not in answering), None)
+
+    def _running_out_of_reach(self) -> set[int]:
+        """Returns the members that have not answered, but are evidently running."""
+        rejecting = {node for addr, node in self.ids().items() if addr in self.rejecting}
+        heard = {node for status in self.statuses for node, peer in status.peers.items() if _is_heard(peer)}
+        return (rejecting | heard) - {status.node_id for status in self.statuses}
 
     def _waiting(self) -> set[int]:
         """Returns the nodes that have nothing of a cluster yet. The leader hears from such a voter, too, but it
@@ -336,7 +350,15 @@ class View:
             answering = voters & {s.node_id for s in self.statuses if s.role != Role.STOPPED}
             counted = f"{len(answering)}/{len(voters)} voters answer"
             wrong += self._connection_errors()
-            return Verdict(False, f"no leader in term {newest.term}, so calls wait or fail; {counted}", wrong)
+            running = sorted(voters & self._running_out_of_reach())
+            if running and not self._lacks_majority():
+                effect = f" on the nodes that answer, but there may be one on {_differences.nodes(running)}"
+            else:
+                effect = ", so calls wait or fail"
+            return Verdict(False, f"no leader in term {newest.term}{effect}; {counted}", wrong)
+        if len(up) < majority and (leader := self._leader_out_of_reach()) is not None:
+            summary = f"at least {counted}; node {leader} was the leader moments ago, but does not answer from here"
+            return Verdict(False, summary, wrong)
         if len(up) < majority:
             return Verdict(False, f"{counted}: no majority, nothing can be committed", wrong)
         # A voter that is behind or reports an error cannot be relied on when another one fails.
@@ -349,7 +371,7 @@ class View:
         wrong += self._overload()
         if self.is_full():
             wrong.append(self.quota_warning())
-        expired, expiring = self.certificates()
+        expired, expiring = expiries(self.statuses, time.time(), self.connected_at)
         wrong += expired
         if wrong or len(up) < len(voters):
             wrong += self._connection_errors()
@@ -403,9 +425,11 @@ class View:
         newest = self.newest()
         if newest is None or newest.role in (Role.WAITING, Role.REMOVED):
             return False
+        if self._leader_out_of_reach() is not None:
+            return False
         candidates = {status.node_id for status in self.statuses if status.role == Role.CANDIDATE}
         voters = set(newest.voters)
-        return 2 * len(voters & (self.up() | candidates)) <= len(voters)
+        return 2 * len(voters & (self.up() | candidates | self._running_out_of_reach())) <= len(voters)
 
     def hints(self) -> list[str]:
         """Returns what to do without a majority, while it is too early to tell whether it is lost."""
@@ -436,7 +460,7 @@ class View:
             return []
         voters, refused = set(newest.voters), self.refused()
         missing = sorted(voters - self.up())
-        silent = {node: since for node in missing if (since := self._silence(node)) >= REPLACE_AFTER_S}
+        silent = self._long_silent(missing)
         if newest.leader_id is None or self._lacks_majority():
             return _without_majority(silent) if silent and 2 * len(silent) >= len(voters) else []
         # An alarm is among the verdict's reasons. The notice repeats it for older clients.
@@ -471,6 +495,14 @@ class View:
             found.append(Advice(reason, commands))
         return found
 
+    def _long_silent(self, missing: Sequence[int]) -> dict[int, float]:
+        """Returns the `missing` members that may be lost, with the seconds of their silence."""
+        if self._leader_out_of_reach() is not None:
+            return {}  # followers do not hear from each other
+        running = self._running_out_of_reach()
+        silences = {node: self._silence(node) for node in missing if node not in running}
+        return {node: since for node, since in silences.items() if since >= REPLACE_AFTER_S}
+
     def _silence(self, node: int) -> float:
         """Returns the seconds since any responding node last heard from the member. If none of them ever has,
         counts from when the first of them started."""
@@ -478,6 +510,16 @@ class View:
         heard = [peer.last_seen for _, peer in known if peer and peer.last_seen is not None]
         # A node of an earlier release does not say how long it has been running.
         return min(heard) if heard else max((status.uptime or 0.0 for status, peer in known if peer), default=0.0)
+
+
+def _is_heard(peer: PeerStatus) -> bool:
+    return peer.connected and peer.last_seen is not None and peer.last_seen < MAX_SILENCE_S
+
+
+def _hears_leader(status: NodeStatus) -> bool:
+    if status.role not in (Role.FOLLOWER, Role.LEARNER) or status.leader_id is None:
+        return False
+    return status.leader_id in status.peers and _is_heard(status.peers[status.leader_id])
 
 
 def _without_majority(silent: Mapping[int, float]) -> list[Advice]:
@@ -494,6 +536,8 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
     """Asks the given nodes, and every member that they name, for their status."""
     begun: dict[str, float] = {}
     silent: set[str] = set()
+    rejecting: set[str] = set()
+    connected_at = time.time()
 
     async def ask(addr: str) -> NodeStatus | CliError:
         begun[addr] = time.monotonic()
@@ -504,6 +548,8 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
         except Exception as error:  # the failure of one node becomes a row of the table, and does not end the command
             text = one_line(error)
             failure = CliError(text if addr in text else f"{addr}: {text}", code_of(error))
+            if isinstance(error, (TlsError, PermissionDenied)):
+                rejecting.add(addr)
         if time.monotonic() - begun[addr] >= MIN_UNRESPONSIVE_S:
             silent.add(addr)
         return failure
@@ -521,18 +567,20 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
             if peer.addr
         }
         todo = sorted(named - known)
-    view = View(answers)
+    view = View(answers, rejecting=rejecting, connected_at=connected_at)
     newest = view.newest()
-    if not silent or newest is None or not newest.is_leader:
+    if not silent or newest is None:
         return view
-    # The leader's answer is from before the silence. By now it may have heard from those nodes, which
-    # then merely cannot be reached from here.
-    (leader,) = [addr for addr, answer in answers.items() if answer is newest]
-    again = await ask(leader)
-    if not isinstance(again, CliError):
-        answers[leader] = heard_since(newest, again)
+
+    # These answers are from before the silence. By now a leader may have heard from the silent nodes, which then merely
+    # cannot be reached from here. Without a leader's answer, the others may have noticed that it is gone.
+    answered = {addr: answer for addr, answer in answers.items() if isinstance(answer, NodeStatus)}
+    witnesses = [addr for addr, answer in answered.items() if answer is newest or not newest.is_leader]
+    for addr, again in zip(witnesses, await asyncio.gather(*map(ask, witnesses)), strict=True):
+        if isinstance(again, NodeStatus):
+            answers[addr] = heard_since(answered[addr], again) if newest.is_leader else again
     now = time.monotonic()
-    return View(answers, {addr: now - begun[addr] for addr in silent})
+    return replace(view, answers=answers, asked={addr: now - begun[addr] for addr in silent})
 
 
 def view_of(addr: str, timeout: float) -> View:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import json
 import shutil
 from pathlib import Path
 
 import pytest
 
-from raftify_ffi import Raft, Role, WrongDirectory
+from raftify_ffi import Raft, RaftServiceClient, Role, TlsConfig, WrongDirectory
 from raftify_ffi.cli._status import assess
 from support.harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
+from support.infrastructure.chains import LOOPBACK, issue, issue_ca, save
 from support.polling import TIMEOUT, until
+from support.running.cli_runner import raftify_cli
 from support.state_machines.stores import KeyValue
 
 TWO_HEALTHY = "3/3 voters up, 2 healthy, tolerates 0 failures; the cluster still serves requests"
@@ -84,3 +88,45 @@ async def test_a_cluster_that_has_not_started_is_not_told_to_recover(tmp_path: P
     async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path), peers) as node:
         healthy, why = await health(node.addr)
         assert node.status.role is Role.WAITING and not healthy and "recover" not in why
+
+
+async def health_with(tls: TlsConfig, directory: Path, addr: str) -> dict[str, object]:
+    options = (f"--tls-{name}={getattr(tls, name)}" for name in ("cert", "key", "ca"))
+    done = await asyncio.to_thread(
+        raftify_cli, directory, *options, "health", addr, "-o", "json", f"--timeout={TIMEOUT}"
+    )
+    return json.loads(done.stdout)
+
+
+async def test_a_leader_whose_certificate_health_rejects_still_counts(tmp_path: Path) -> None:
+    cas, peers = [issue_ca(f"CA {node}") for node in (1, 2, 3)], dict(enumerate(free_addrs(3), start=1))
+    async with contextlib.AsyncExitStack() as stack:
+        nodes = []
+        for node_id, ca in enumerate(cas, start=1):
+            own = issue("node", ca, LOOPBACK)
+            config = quick_config(tmp_path, tls=save(tmp_path / f"tls-{node_id}", own, [own], cas))
+            nodes.append(
+                await stack.enter_async_context(Raft.build(node_id, peers[node_id], KeyValue(), config, peers))
+            )
+        leader = await wait_settled(nodes)
+        follower, stopped = (node for node in nodes if node is not leader)
+        await stopped.close()
+
+        admin = issue("admin", cas[0], LOOPBACK)
+        tls = save(tmp_path / "admin", admin, [admin], [cas[follower.node_id - 1]])
+        verdict = await health_with(tls, tmp_path, follower.addr)
+        assert "the cluster still serves requests" in str(verdict["reason"]) and "recover" not in str(verdict)
+        async with RaftServiceClient.connect(follower.addr, tls=tls) as client:
+            await client.propose(b"a=1", timeout=TIMEOUT)
+
+
+async def test_an_expired_ca_and_an_expiring_intermediate_are_warnings(tmp_path: Path) -> None:
+    root = issue_ca("root", days=(-400, -1))
+    issuer = issue_ca("issuer", root, days=(-400, 10.5))
+    own = issue("node", issuer, LOOPBACK)
+    tls = save(tmp_path / "tls", own, [own, issuer], [root])
+    async with nodes_in_one_loop(tmp_path, 1, KeyValue, tls=tls) as (node,):
+        verdict = await health_with(tls, tmp_path, node.addr)
+    assert verdict["healthy"]
+    assert 'node 1 has an intermediate that expires in 10 days ("CN=issuer")' in str(verdict["reason"])
+    assert 'warning: the CA "CN=root" of node 1 has expired' in str(verdict["reason"])

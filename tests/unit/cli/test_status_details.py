@@ -72,3 +72,11 @@ def test_a_short_lived_certificate_is_reported_once_its_renewal_is_due(left: int
     second = status_of(2, certificate_expires=expires, certificate_renewal_due=expires - 900)
     text = View({"n:1": status_of(1), "n:2": second, "n:3": status_of(3)}).judge()[1]
     assert "the certificate of node 2 expires within an hour" in text if warns else "certificate" not in text
+
+
+def test_an_unused_expired_certificate_of_an_older_node_is_only_a_warning() -> None:
+    now = time.time()
+    answers = {"n:1": status_of(1), "n:2": status_of(2, certificate_expires=int(now - DAY)), "n:3": status_of(3)}
+    healthy, why = View(answers, connected_at=now).judge()
+    assert healthy and "warning: the certificate file of node 2 contains an expired certificate" in why
+    assert not View(answers, connected_at=now - 2 * DAY).judge()[0]
