@@ -166,7 +166,6 @@ def call_method(addr: str, typed: Typed, timeout: float, *, only_query: bool = F
 async def _watch_query(client: RaftServiceClient, typed: Typed, timeout: float) -> None:
     """Prints the answer to a query, and then each other one, as one line of JSON."""
     shown = None
-    refused_in = None
     while True:
         method, data = await _written(client, typed, timeout, only_query=True)
         try:
@@ -176,9 +175,8 @@ async def _watch_query(client: RaftServiceClient, typed: Typed, timeout: float) 
                     _print_line(_read(method, answer))
         except Refused as error:
             # Another version came into force, in which the query may be written differently.
-            if error.code != "raftify.version" or (data, error.data) == refused_in:
+            if error.code != "raftify.version":
                 raise
-            refused_in = data, error.data
 
 
 async def _watch_bytes(client: RaftServiceClient, data: bytes) -> None:

@@ -19,17 +19,15 @@ from .assigned_tables import AssignedTables
 from .undo_log import UndoLog
 
 #: These hand out all attributes of an object.
-WHOLE_OBJECT: Final = frozenset(("__dict__", "__getstate__", "__reduce__", "__reduce_ex__"))
+_WHOLE_OBJECT: Final = frozenset(("__dict__", "__getstate__", "__reduce__", "__reduce_ex__"))
 #: Code that names one of these may reach attributes that it does not name.
-REFLECTION: Final = WHOLE_OBJECT.union(
+_REFLECTION: Final = _WHOLE_OBJECT.union(
     ("vars", "getattr", "hasattr", "setattr", "__getattribute__", "attrgetter", "methodcaller", "getmembers", "eval")
 )
 
 _lock: Final = threading.Lock()
 #: The activations in this process that are observing.
 _observers: Final[set[FieldAccess]] = set()
-#: One token for each activation or query that needs the reports.
-_listeners: Final[set[object]] = set()
 
 
 def _observed_attribute(owner: Replicated, name: str) -> Any:
@@ -41,22 +39,6 @@ def _observed_attribute(owner: Replicated, name: str) -> Any:
         for observer in tuple(_observers):
             observer.on_access_from_other_thread(owner, name)
     return super(Replicated, owner).__getattribute__(name)
-
-
-@contextmanager
-def reporting_access() -> Iterator[None]:
-    """Makes objects report to `RUNNING.on_access`. decisions.md says why this changes their base class."""
-    token = object()
-    with _lock:
-        _listeners.add(token)
-        Replicated.__getattribute__ = _observed_attribute  # type: ignore[method-assign,assignment]
-    try:
-        yield
-    finally:
-        with _lock:
-            _listeners.remove(token)
-            if not _listeners:
-                del Replicated.__getattribute__
 
 
 class FieldAccess:
@@ -92,13 +74,17 @@ class FieldAccess:
 
     @contextmanager
     def observing(self) -> Iterator[None]:
-        """Also gets the reports of other threads."""
-        _observers.add(self)
+        """Makes objects report to `RUNNING.on_access`. decisions.md says why this changes their base class."""
+        with _lock:
+            _observers.add(self)
+            Replicated.__getattribute__ = _observed_attribute  # type: ignore[method-assign,assignment]
         try:
-            with reporting_access():
-                yield
+            yield
         finally:
-            _observers.remove(self)
+            with _lock:
+                _observers.remove(self)
+                if not _observers:
+                    del Replicated.__getattribute__
 
     def call(self, method: Callable[..., None], *arguments: Any) -> None:
         """Calls a method of the application, within `observing`."""
@@ -126,7 +112,7 @@ class FieldAccess:
             return
         if name in self.names:
             self._prepare(owner, {name}, used)
-        elif name in WHOLE_OBJECT and (layouts := type(owner).__raftify__.layouts):
+        elif name in _WHOLE_OBJECT and (layouts := type(owner).__raftify__.layouts):
             with self._thread_lock:
                 self._prepare(owner, self.names & layouts[0].attributes, used)
                 if layouts[0].tables and used is self.touched and self._is_in_method:
@@ -179,7 +165,7 @@ class FieldAccess:
         if self._log is None:
             return
         mentioned = mentioned_names(function, [cls for _, cls, _ in self._owners])
-        uses_all = not mentioned.isdisjoint(REFLECTION)
+        uses_all = not mentioned.isdisjoint(_REFLECTION)
         yield from self._log.save(self.names if uses_all else self.names & mentioned)
 
 

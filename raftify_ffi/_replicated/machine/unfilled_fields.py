@@ -1,27 +1,17 @@
-"""Refuses a query whose answer comes only from fields that a pending activation will fill in.
+"""Warns about queries that may read a field which a pending activation will fill in.
 
-Until then such a field has its default, so a new index would answer "none" for data that exists. Other queries still get
-the defaults. A default is right if no `on_activation` method mentions its field. A query that also reads the active
-version's data, or asks for the version, may have a fallback.
+Until then such a field has its default, so a new index answers "none" for data that exists. The query is still answered,
+because only the application knows whether that default is right.
 """
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Iterator
-from typing import Any
 
-from ..._errors import Refused
-from ..context import RUNNING
 from ..definition.description import part_queries_of, queries_of
 from ..definition.interface import Interface
-from ..definition.part_paths import PartMethod
 from ..definition.signature import Signature
-from ..versions.history import refused
-from .field_access import REFLECTION, WHOLE_OBJECT, mentioned_names, reporting_access
-
-#: An attribute, with the class of the object that has it.
-_Attribute = tuple[type[Any], str]
+from .field_access import mentioned_names
 
 
 class UnfilledFields:
@@ -30,19 +20,17 @@ class UnfilledFields:
     def __init__(self, interface: Interface) -> None:
         self._interface = interface
         self._classes = [cls for _, cls, _ in interface.owners()]
-        #: The version that adds each of these fields.
-        self.versions: dict[_Attribute, int] = {}
-        #: The attributes that hold the active version's data. A single part only leads to its fields.
-        self._active: set[_Attribute] = set()
-        #: Caches `_needs_check` by the declared signature.
-        self._is_observed: dict[Signature, bool] = {}
+        #: Caches `warning` by the declared signature.
+        self._warnings: dict[Signature, str] = {}
 
         filled = self._names_in_pending_hooks()
-        for _, cls, layout in interface.owners():
-            inactive = {name: one.version for name, one in layout.marked.items() if one.version > interface.version}
-            single_parts = {name for name, part in layout.parts.items() if part.key is None}
-            self.versions |= {(cls, name): version for name, version in inactive.items() if name in filled}
-            self._active |= {(cls, name) for name in layout.attributes - inactive.keys() - single_parts}
+        #: The name of each of these fields, after the version that adds it.
+        self.fields = {
+            (marker.version, name)
+            for _, _, layout in interface.owners()
+            for name, marker in layout.marked.items()
+            if marker.version > interface.version and name in filled
+        }
 
     def _names_in_pending_hooks(self) -> set[str]:
         names: set[str] = set()
@@ -54,73 +42,31 @@ class UnfilledFields:
 
     def warnings(self) -> Iterator[str]:
         """Describes each query whose source reaches one of these fields."""
-        if not self.versions:
-            return
-        for signature in (queries_of(self._interface) | part_queries_of(self._interface)).values():
-            mentioned = self._names_unless_versioned(signature)
-            if fields := [(version, name) for (_, name), version in self.versions.items() if name in mentioned]:
-                version, name = max(fields)
-                yield (
-                    f"`{signature.where}` reads `{name}`, which is not filled in until version {version} is active; "
-                    f"write `@query(since={version})`, unless the query is right with that field's default"
-                )
+        if self.fields:
+            queries = queries_of(self._interface) | part_queries_of(self._interface)
+            yield from filter(None, map(self.warning, queries.values()))
 
-    def checked(self, query: Signature | PartMethod) -> Signature | PartMethod:
-        """Returns a query that raises `Refused` if it has read only these fields."""
-        signature = query.signature if isinstance(query, PartMethod) else query
-        if not self._needs_check(signature.declared):
-            return query
+    def warning(self, query: Signature) -> str:
+        """Returns an empty string if the query reaches none of these fields, or uses `self.raft.version`."""
+        declared = query.declared
+        if declared not in self._warnings:
+            self._warnings[declared] = self._describe(declared)
+        return self._warnings[declared]
 
-        def run(*arguments: Any, **named: Any) -> Any:
-            return self._run(signature, arguments, named)
+    def _describe(self, query: Signature) -> str:
+        mentioned = mentioned_names(query.function, self._classes)
+        fields = [(version, name) for version, name in self.fields if name in mentioned]
+        if not fields or {"raft", "version"} <= mentioned:
+            return ""
 
-        checked = dataclasses.replace(signature, function=run)
-        return dataclasses.replace(query, signature=checked) if isinstance(query, PartMethod) else checked
-
-    def _needs_check(self, signature: Signature) -> bool:
-        """Observing slows a query down, so it is only done for one that may reach such a field."""
-        if signature not in self._is_observed:
-            suspects = REFLECTION.union(name for _, name in self.versions)
-            self._is_observed[signature] = not suspects.isdisjoint(self._names_unless_versioned(signature))
-        return self._is_observed[signature]
-
-    def _names_unless_versioned(self, signature: Signature) -> set[str]:
-        """Returns the names in a query and its helpers, or none if they use `self.raft.version`."""
-        names = mentioned_names(signature.function, self._classes)
-        return set() if {"raft", "version"} <= names else names
-
-    def _run(self, signature: Signature, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        used: set[_Attribute] = set()
-        try:
-            with reporting_access():
-                RUNNING.on_access = lambda owner, name: used.add((type(owner), name))
-                result = signature.function(*arguments, **named)
-        except Exception:  # such as the `KeyError` from an empty table
-            self._check(signature, used)
-            raise
-        finally:
-            RUNNING.on_access = None
-
-        self._check(signature, used)
-        return result
-
-    def _check(self, signature: Signature, used: set[_Attribute]) -> None:
-        unfilled = used & self.versions.keys()
-        has_read_data = any(attribute in self._active or attribute[1] in WHOLE_OBJECT for attribute in used)
-        if unfilled and not has_read_data:
-            raise self._refusal(signature, unfilled) from None
-
-    def _refusal(self, signature: Signature, unfilled: set[_Attribute]) -> Refused:
-        version, field = max((self.versions[cls, name], f"{cls.__name__}.{name}") for cls, name in unfilled)
-        active = self._interface.version
-        return refused(
-            f"{signature.where} reads {field}, which is not filled in until version {version} is active, but version "
-            f"{active} is active; run `raftify_cli version set ADDR {active + 1}` once every member has the new code",
-            active,
+        version, name = max(fields)
+        return (
+            f"`{query.where}` reads `{name}`, which is not filled in until version {version} is active; "
+            f"write `@query(since={version})`, unless the query is right with that field's default"
         )
 
 
 def unfilled_fields(interface: Interface) -> UnfilledFields | None:
     """Returns None if there are none, so that queries pay nothing."""
     found = UnfilledFields(interface)
-    return found if found.versions else None
+    return found if found.fields else None

@@ -46,6 +46,7 @@ class Desk(Replicated, version=2):
     archive: Archive
     by_owner: Annotated[Table[tuple[str, int], None], Since(2)]
     limit: Annotated[int, Since(2)] = 10
+    has_index: Annotated[bool, Since(2)] = False
 
     def __init__(self) -> None:
         self.owners = Table()
@@ -61,6 +62,7 @@ class Desk(Replicated, version=2):
     def fill_index(self) -> None:
         for number, owner in self.owners.items():
             self.by_owner[owner, number] = None
+        self.has_index = True
 
     @query
     def direct(self, owner: str) -> list[int]:
@@ -71,8 +73,8 @@ class Desk(Replicated, version=2):
         return [number for number in numbers_of(self, owner) if number in self.owners]
 
     @query
-    def raising(self, owner: str) -> list[int]:
-        return [numbers_of(self, owner)[0]]
+    def is_indexed(self) -> bool:
+        return self.has_index
 
     @query
     def archived(self) -> int:
