@@ -47,6 +47,11 @@ class WorkShare:
         _check_size(what, own, self.plan.largest_command(quota, state_size), "split it into several calls")
         self.check_free(what, needed)
 
+    def admit_decoding(self, what: str, needed: int, quota: int | None, state_size: int) -> None:
+        """Raises `Refused` unless the nodes have this much memory for decoding a command."""
+        _check_size(what, needed, self.plan.largest_decoding(quota, state_size), "split it into several calls")
+        self.check_free(what, needed)
+
     def check_free(self, what: str, needed: int, held: int = 0) -> None:
         """Raises `Refused` unless a call fits beside a running large read. `held` is its own part of `used`."""
         if (others := self.used - held) and needed + others > self.limit:

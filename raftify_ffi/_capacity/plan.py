@@ -20,6 +20,9 @@ from .host import disk_size, local_members, node_memory
 MIB: Final = 1 << 20
 #: Every node can run a call that needs this much memory, however small its quota is.
 MIN_WORK_BYTES: Final = 64 * MIB
+#: The memory that a node needs whatever its quota is, and the least that it should have.
+_FIXED_BYTES: Final = 160 * MIB
+_SMALLEST_NODE_BYTES: Final = 256 * MIB
 
 
 def with_headroom(state_quota: int) -> int:
@@ -82,7 +85,7 @@ class MemoryPlan:
     @property
     def state_quota(self) -> int:
         """The default quota of a state in memory."""
-        return max((self.total - 160 * MIB) // 3, self.total // 16)
+        return max((self.total - _FIXED_BYTES) // 3, self.total // 16)
 
     @property
     def state(self) -> int:
@@ -104,9 +107,22 @@ class MemoryPlan:
     def largest_command(self, quota: int | None, state_size: int) -> int:
         """Returns the memory for a lone command's own objects. It may also use what the state does not use yet."""
         total = max(self.total, self.undivided)
-        unused = total - self.runtime - state_size - 6 * self.max_proposal_size
         wanted = max(total // 2, self.work) if quota is None else work_for_quota(quota)
-        return min(wanted, max(unused, work_for_quota(self.state_quota)))
+        return min(wanted, self.unused(state_size))
+
+    def largest_decoding(self, quota: int | None, state_size: int) -> int:
+        """Returns the memory for decoding a lone command. That is brief, so it may take all that is unused, both here and
+        on the smallest node that can hold the quota.
+        """
+        if quota is None:
+            return self.unused(state_size)
+        smallest = MemoryPlan(max(_SMALLEST_NODE_BYTES, _FIXED_BYTES + 3 * quota))
+        return min(self.unused(state_size), smallest.unused(state_size))
+
+    def unused(self, state_size: int) -> int:
+        """Returns the memory that neither the runtime, the state nor a command's bytes need."""
+        left = max(self.total, self.undivided) - self.runtime - state_size - 6 * self.max_proposal_size
+        return max(left, work_for_quota(self.state_quota))
 
     @property
     def small_command(self) -> int:

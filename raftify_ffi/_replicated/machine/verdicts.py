@@ -30,7 +30,7 @@ from ..definition.part_paths import ResolvedPath
 from ..definition.replicated import signature_of
 from ..definition.signature import Signature, wrong_call
 from ..formats import HEADROOM_FORMAT
-from ..size.arguments import MAX_RECORD_EXPANSION, decoding_memory, repeats_records
+from ..size.arguments import MAX_RECORD_EXPANSION, MAX_RECORD_FACTOR, decoding_memory, repeats_records, takes_sets
 from .view import MachineView
 
 #: What a small call may add to the state, besides its length.
@@ -144,16 +144,18 @@ def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pendin
     max_memory = work.plan.largest_command(quota, state_size := machine.state_size())
     command = _declaration(target.cls, call.name)
     signature = target.layout.commands.get(call.name)
-    has_records = signature is not None and repeats_records(signature.declared)
-    expansion = MAX_RECORD_EXPANSION if has_records else MAX_EXPANSION
-    if command is None and len(entry) * MAX_EXPANSION <= room and len(entry) * expansion <= max_memory:
+    max_decoding = work.plan.largest_decoding(quota, state_size)
+    may_exceed_decoding = (
+        signature is not None
+        and repeats_records(signature.declared)
+        and len(entry) * MAX_RECORD_EXPANSION > max_decoding
+    )
+    if command is None and len(entry) * MAX_EXPANSION <= min(room, max_memory) and not may_exceed_decoding:
         return len(entry)
 
-    has_sets = signature is not None and any("set[" in kind.text for kind in signature.kinds.values())
+    has_sets = signature is not None and takes_sets(signature)
     contents = contents_of(entry, inf if command is None else MAX_COMMAND_ITEMS, max_memory, has_sets)
     own = needed = growth = contents.memory
-    if signature is not None and has_records and own <= max_memory:
-        own = needed = max(own, decoding_memory(signature.declared, call.arguments, has_sets))
     if command is not None and command.cost is not None:
         if contents.items > MAX_COMMAND_ITEMS:
             raise Refused(
@@ -162,11 +164,13 @@ def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pendin
                 data={"limit": MAX_COMMAND_ITEMS},
             )
         stored = command.cost.value_copies * min(work.plan.max_proposal_size, state_size) + command.cost.step_bytes
-        own = max(own, contents.working_memory)
-        needed = max(needed, command_memory(contents, len(entry), stored))
+        own, needed = contents.working_memory, command_memory(contents, len(entry), stored)
         if own <= max_memory:
             growth = _declared_growth(machine, steps, command, call, pending)
     work.admit_command(what, max(own, growth), max(needed, growth), quota, state_size)
+
+    if signature is not None and may_exceed_decoding and contents.memory * MAX_RECORD_FACTOR > max_decoding:
+        work.admit_decoding(what, decoding_memory(signature.declared, call.arguments, has_sets), quota, state_size)
 
     if (
         command is None

@@ -23,6 +23,8 @@ from ..definition.signature import Signature
 
 #: The most memory that one encoded byte can need: a record without fields.
 MAX_RECORD_EXPANSION: Final = 512
+#: The most that records can need, as a multiple of the estimate for dicts.
+MAX_RECORD_FACTOR: Final = 4
 
 _POINTER_BYTES: Final = 8
 #: An object apart from its fields, and a model, which has four slots.
@@ -56,6 +58,10 @@ class _Layout:
 def repeats_records(signature: Signature) -> bool:
     """Returns whether a call can have any number of models or dataclasses."""
     return any(repeats(kind.info, seen.DataclassType) for kind in signature.kinds.values())
+
+
+def takes_sets(signature: Signature) -> bool:
+    return any("set[" in kind.text for kind in signature.kinds.values())
 
 
 def decoding_memory(signature: Signature, arguments: bytes | msgspec.Raw, has_sets: bool) -> int:
