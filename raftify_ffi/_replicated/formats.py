@@ -62,7 +62,7 @@ KEPT_ROWS_FORMAT: Final = 7
 ASSIGNED_TABLE_FORMAT: Final = 7
 #: A command accepts a dataclass that has both slots and a `__dict__`. Only classes with such an argument request this.
 MIXED_SLOTS_FORMAT: Final = 8
-#: Every leader prices the pydantic models of a call, so a node that cannot decode them stops instead of rejecting it. Only
+#: Every leader makes sure that it can decode a call, so a node that cannot do so stops instead of rejecting it. Only
 #: classes with a command that takes a collection of models request this.
 PRICED_MODELS_FORMAT: Final = 9
 #: The rows of a table keep named time zones. Only classes whose rows can hold a `datetime` or a `time` request this.

@@ -355,7 +355,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 self.watched.ran(signature)
         if isinstance(error, MemoryError) and has_memory():
             own_signature = signature.signature if isinstance(signature, PartMethod) else signature
-            raise_out_of_memory(error, own_signature, arguments, self.interface.format)
+            raise_out_of_memory(error, own_signature, arguments, self.interface.format, self.work.plan)
 
     def _raise_format(self, format: int) -> None:
         if format > self._moment._format and self.has_begun:

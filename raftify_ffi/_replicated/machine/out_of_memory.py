@@ -3,7 +3,8 @@
 A rejection must not depend on a node's memory. But a fault stops every node, and again at each start, if all of them lack
 the memory. So it is a fault only where the leader has made sure that the call is affordable (`verdicts.py`):
 
-- Decoding the arguments is a fault of the node.
+- Decoding the arguments is a fault of the node. Before library format 9, a leader of an older release may have logged a
+  call that no node can decode. So there it is a fault only if no leader of this node's size would have accepted it.
 - The application's own code rejects the command, because a caller can make it allocate any amount.
 - So can the library's work for it, such as decoding rows and encoding the result. The other voters must confirm that
   rejection.
@@ -19,8 +20,11 @@ import msgspec
 from msgspec import msgpack
 
 from ..._apply.faults import Doubt
+from ..._capacity.object_sizes import contents_of
+from ..._capacity.plan import MemoryPlan
 from ..definition.signature import ArgumentsOutOfMemory, Signature
 from ..formats import PRICED_MODELS_FORMAT
+from ..size.arguments import takes_sets
 
 _LIBRARY_PACKAGE: Final = __name__.partition(".")[0]
 #: Both the library and the application call these, so their frames do not tell whose work has failed.
@@ -28,15 +32,19 @@ _SHARED_PACKAGES: Final = sys.stdlib_module_names | {"msgspec", "pydantic"}
 
 
 def raise_out_of_memory(
-    error: MemoryError, signature: Signature, arguments: bytes | memoryview | msgspec.Raw, format: int
+    error: MemoryError, signature: Signature, arguments: bytes | memoryview | msgspec.Raw, format: int, plan: MemoryPlan
 ) -> NoReturn:
     """Raises the fault or the rejection, on a node that has memory again. The text of a rejection must not change."""
     is_decoding = isinstance(error, ArgumentsOutOfMemory) and error.signature is signature
     original = error.__cause__ if is_decoding else None
     is_in_library = _is_raised_in_library(original or error)
-    is_priced = format >= PRICED_MODELS_FORMAT or not signature.repeats_models
 
-    if is_decoding and is_in_library and is_priced and _is_well_formed(arguments):
+    if (
+        is_decoding
+        and is_in_library
+        and _is_well_formed(arguments)
+        and (format >= PRICED_MODELS_FORMAT or _is_from_larger_leader(signature, arguments, plan))
+    ):
         raise MemoryError(
             f"the node has run out of memory while decoding the {len(arguments):,} bytes of a call to {signature.where}, "
             "and needs more"
@@ -44,6 +52,12 @@ def raise_out_of_memory(
 
     doubt = Doubt("another node may have more memory") if is_decoding or is_in_library else None
     raise ValueError(f"{signature.where} needs more memory than this node has") from doubt
+
+
+def _is_from_larger_leader(signature: Signature, arguments: bytes | memoryview | msgspec.Raw, plan: MemoryPlan) -> bool:
+    """Uses the estimate that leaders of all releases share, and the highest limit that this node could have had."""
+    limit = plan.unused(state_size=0)
+    return contents_of(memoryview(arguments), max_memory=limit, has_sets=takes_sets(signature)).memory > limit
 
 
 def _is_raised_in_library(error: BaseException) -> bool:

@@ -120,6 +120,13 @@ def test_many_models_stay_a_rejection_in_the_formats_whose_leaders_underprice_th
     assert kind_of_failure(Replica(Files, format=format), entry) is kind
 
 
+@pytest.mark.parametrize(("memory", "kind"), [(256 * MIB, DOUBTFUL), (128 * MIB, FAULT)])
+def test_an_older_format_stops_a_node_only_for_a_call_that_it_would_not_have_logged(memory: int, kind: Kind) -> None:
+    replica = Replica(Files, format=PRICED_MODELS_FORMAT - 1)
+    replica.machine.use_plan(NodePlan(MemoryPlan(memory)))
+    assert kind_of_failure(replica, call("Files", "put", data=bytes(TOO_MANY_BYTES))) is kind
+
+
 def test_only_a_class_that_takes_many_models_requests_that_format() -> None:
     assert requested_format(Files) == PRICED_MODELS_FORMAT
     assert requested_format(holder_of(Page)) == requested_format(holder_of(list[Padding])) == CLASS_FORMAT
