@@ -134,7 +134,7 @@ class Record:
         #: What `save` writes until this release has read a state. It lacks this run, and its passed comparison.
         self._before_state: Contents | None = None
         #: Whether the directory has entries but no recorded release, and this one has not passed its comparison.
-        self._has_unattributed_entries = False
+        self.has_unattributed_entries = False
 
         if deployments.last is None and contents.runs and not deployments.is_kept:
             deployments.last = contents.runs[-1].shortened(_MAX_RUN_SOURCE_BYTES)
@@ -183,7 +183,7 @@ class Record:
 
     def save(self) -> None:
         """Raises `OSError`."""
-        if self._has_unattributed_entries:
+        if self.has_unattributed_entries:
             return  # if this release is the wrong one, its record would get the right one refused
 
         contents = self._before_state or self._contents
@@ -283,7 +283,7 @@ class Record:
             return
 
         # A new node may have stored entries, and been killed before it wrote its first record.
-        self._has_unattributed_entries = self.last is None
+        self.has_unattributed_entries = self.last is None
         contents.own_until = own_until
         if self.start is Start.EMPTY:
             self.start = Start.ORDINARY  # it only lacks the record, as a recovered directory may
@@ -294,7 +294,7 @@ class Record:
 
     def is_own_entry(self, index: int) -> bool:
         """Returns whether the node may apply an entry without that comparison."""
-        return not self._has_unattributed_entries and index <= (self._contents.own_until or 0)
+        return not self.has_unattributed_entries and index <= (self._contents.own_until or 0)
 
     @property
     def has_no_own_state(self) -> bool:
@@ -309,7 +309,7 @@ class Record:
             self._contents.refused_by[self._release.code.id] = member
 
     def pass_comparison(self) -> None:
-        self._has_unattributed_entries = False
+        self.has_unattributed_entries = False
         contents = self._contents
         contents.awaits_comparison = False
         contents.refused_by = {}

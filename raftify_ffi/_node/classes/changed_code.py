@@ -171,6 +171,11 @@ class CodeWatch(CodeChecks):
         alike = {member for member, release in members.items() if release.id == self.release.id}
         return len(alike.intersection(status.voters)) <= len(status.voters) // 2
 
+    def replay_awaits_leader(self) -> bool:
+        """Returns whether the node has no record, and cannot replay its log until other voters have started."""
+        status = self._status() if self.record.has_unattributed_entries else None
+        return status is not None and status.leader_id is None and set(status.voters) != {self._node_id}
+
     def _announcements(self, status: NativeStatus) -> dict[int, Announcement]:
         connected = [member for member, peer in status.peers.items() if peer.connected]
         same = Announcement(self.release, self.record.start)

@@ -65,7 +65,7 @@ class ReleaseChecks:
     @property
     def allows_final_snapshot(self) -> bool:
         """Without a snapshot, the previous code can still rebuild the state that was acknowledged."""
-        is_in_doubt = self._node.has_invalid_state() or self.code.waits_for_member
+        is_in_doubt = self._node.has_invalid_state() or self.code.waits_for_member or self.code.replay_awaits_leader()
         return not (is_in_doubt or self.replay.has_rewritten_history)
 
     async def close(self) -> None:

@@ -35,8 +35,8 @@ class Members:
         self._directory = directory
         self.addrs = dict(enumerate(free_addrs(count), 1))
 
-    def build(self, node_id: int, till: Any) -> Raft[Any]:
-        settings = {"changed_code": "refuse", "shutdown_snapshot_timeout": 0}
+    def build(self, node_id: int, till: Any, snapshot_timeout: float = 0) -> Raft[Any]:
+        settings = {"changed_code": "refuse", "shutdown_snapshot_timeout": snapshot_timeout}
         config = quick_config(self._directory, raft_config=QUICK_ELECTIONS, **settings)
         return Raft.build(node_id, self.addrs[node_id], till, config, peers={1: self.addrs[1]})
 
@@ -88,7 +88,9 @@ async def test_a_wrong_release_applies_nothing_and_the_right_one_starts_afterwar
         assert wrong.total in (0, 10), "it may restore a snapshot, but must not apply the sale"
 
 
-async def test_a_release_that_stops_before_it_reaches_its_cluster_is_not_recorded(load: Load, tmp_path: Path) -> None:
+async def test_a_release_that_stops_before_it_reaches_its_cluster_is_not_recorded(
+    load: Load, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     right = load(PROGRAM)
     members = Members(tmp_path, 2)
     async with AsyncExitStack() as stack:
@@ -97,8 +99,9 @@ async def test_a_release_that_stops_before_it_reaches_its_cluster_is_not_recorde
         await nodes[2].call(right.Till.sell, 10)
     members.keep_only_log(2)
 
-    async with members.build(2, load(PROGRAM, FEE).Till()) as raft:
+    async with members.build(2, load(PROGRAM, FEE).Till(), snapshot_timeout=20) as raft:
         assert raft.store.total == 10
+    assert "shutdown_snapshot_timeout" not in caplog.text, "closing must not wait for a replay that cannot begin"
 
     async with AsyncExitStack() as stack:
         nodes = await members.start(stack, right)
