@@ -47,9 +47,9 @@ class WorkShare:
         _check_size(what, own, self.plan.largest_command(quota, state_size), "split it into several calls")
         self.check_free(what, needed)
 
-    def admit_decoding(self, what: str, needed: int, quota: int | None, state_size: int) -> None:
-        """Raises `Refused` unless the nodes have this much memory for decoding a command."""
-        _check_size(what, needed, self.plan.largest_decoding(quota, state_size), "split it into several calls")
+    def admit_decoding(self, what: str, needed: int, limit: int) -> None:
+        """Raises `Refused` unless a command can be decoded now. `limit` is the plan's `largest_decoding`."""
+        _check_size(what, needed, limit, "split it into several calls")
         self.check_free(what, needed)
 
     def check_free(self, what: str, needed: int, held: int = 0) -> None:

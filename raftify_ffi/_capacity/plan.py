@@ -108,20 +108,20 @@ class MemoryPlan:
         """Returns the memory for a lone command's own objects. It may also use what the state does not use yet."""
         total = max(self.total, self.undivided)
         wanted = max(total // 2, self.work) if quota is None else work_for_quota(quota)
-        return min(wanted, self.unused(state_size))
+        return min(wanted, self.unused(state_size, self.max_proposal_size))
 
-    def largest_decoding(self, quota: int | None, state_size: int) -> int:
-        """Returns the memory for decoding a lone command. That is brief, so it may take all that is unused, both here and
-        on the smallest node that can hold the quota.
+    def largest_decoding(self, quota: int | None, state_size: int, length: int) -> int:
+        """Returns the memory for decoding a lone command of this length. That is brief, so it may take all that is
+        unused, both here and on the smallest node that can hold the quota.
         """
         if quota is None:
-            return self.unused(state_size)
+            return self.unused(state_size, length)
         smallest = MemoryPlan(max(_SMALLEST_NODE_BYTES, _FIXED_BYTES + 3 * quota))
-        return min(self.unused(state_size), smallest.unused(state_size))
+        return min(self.unused(state_size, length), smallest.unused(state_size, length))
 
-    def unused(self, state_size: int) -> int:
-        """Returns the memory that neither the runtime, the state nor a command's bytes need."""
-        left = max(self.total, self.undivided) - self.runtime - state_size - 6 * self.max_proposal_size
+    def unused(self, state_size: int, length: int) -> int:
+        """Returns the memory that neither the runtime, the state nor the copies of a command of this length need."""
+        left = max(self.total, self.undivided) - self.runtime - state_size - 6 * length
         return max(left, work_for_quota(self.state_quota))
 
     @property

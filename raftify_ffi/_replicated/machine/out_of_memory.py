@@ -56,7 +56,7 @@ def raise_out_of_memory(
 
 def _is_from_larger_leader(signature: Signature, arguments: bytes | memoryview | msgspec.Raw, plan: MemoryPlan) -> bool:
     """Uses the estimate that leaders of all releases share, and the highest limit that this node could have had."""
-    limit = plan.unused(state_size=0)
+    limit = plan.unused(state_size=0, length=plan.max_proposal_size)
     return contents_of(memoryview(arguments), max_memory=limit, has_sets=takes_sets(signature)).memory > limit
 
 

@@ -144,7 +144,7 @@ def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pendin
     max_memory = work.plan.largest_command(quota, state_size := machine.state_size())
     command = _declaration(target.cls, call.name)
     signature = target.layout.commands.get(call.name)
-    max_decoding = work.plan.largest_decoding(quota, state_size)
+    max_decoding = work.plan.largest_decoding(quota, state_size, len(entry))
     may_exceed_decoding = (
         signature is not None
         and repeats_records(signature.declared)
@@ -170,7 +170,7 @@ def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pendin
     work.admit_command(what, max(own, growth), max(needed, growth), quota, state_size)
 
     if signature is not None and may_exceed_decoding and contents.memory * MAX_RECORD_FACTOR > max_decoding:
-        work.admit_decoding(what, decoding_memory(signature.declared, call.arguments, has_sets), quota, state_size)
+        work.admit_decoding(what, decoding_memory(signature.declared, call.arguments, has_sets), max_decoding)
 
     if (
         command is None

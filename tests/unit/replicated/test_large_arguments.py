@@ -105,9 +105,9 @@ def test_only_the_maps_that_become_records_cost_more() -> None:
 @pytest.mark.parametrize(
     ("memory", "quota", "count", "outcome"),
     [
-        (256 * MIB, None, 220_000, "logged"),
+        (256 * MIB, None, 260_000, "logged"),
         (4096 * MIB, 40 * MIB, 120_000, "logged"),
-        pytest.param(256 * MIB, None, 250_000, "raftify.too_large", marks=pytest.mark.deep),
+        pytest.param(256 * MIB, None, 310_000, "raftify.too_large", marks=pytest.mark.deep),
     ],
 )
 def test_decoding_may_use_the_memory_that_the_state_leaves_unused(
@@ -122,7 +122,9 @@ def test_decoding_must_fit_the_smallest_node_that_can_hold_the_quota() -> None:
     quota = 100 * MIB
     smallest = MemoryPlan(460 * MIB)
     assert smallest.state_quota == quota
-    assert MemoryPlan(4096 * MIB).largest_decoding(quota, 50 * MIB) == smallest.largest_decoding(None, 50 * MIB)
+    assert MemoryPlan(4096 * MIB).largest_decoding(quota, 50 * MIB, MIB) == smallest.largest_decoding(
+        None, 50 * MIB, MIB
+    )
 
 
 def test_the_memory_for_decoding_does_not_count_towards_the_quota() -> None:

@@ -111,7 +111,8 @@ def kind_of_failure(replica: Replica, entry: bytes) -> Kind:
 
 @pytest.mark.parametrize("target", [("Files", "put"), ("Shelf", "put", "shelf")], ids=["class", "part"])
 def test_arguments_that_do_not_fit_are_a_fault_of_the_node(target: tuple[str, ...]) -> None:
-    assert kind_of_failure(Replica(Files), call(*target, data=bytes(TOO_MANY_BYTES))) is FAULT
+    replica = Replica(Files, format=PRICED_MODELS_FORMAT)
+    assert kind_of_failure(replica, call(*target, data=bytes(TOO_MANY_BYTES))) is FAULT
 
 
 @pytest.mark.parametrize(("format", "kind"), [(PRICED_MODELS_FORMAT - 1, DOUBTFUL), (PRICED_MODELS_FORMAT, FAULT)])
@@ -138,13 +139,17 @@ def test_the_body_of_a_command_rejects_it() -> None:
 
 def test_a_hook_of_an_argument_stops_no_node() -> None:
     assert (
-        kind_of_failure(Replica(Files), call("Files", "pad", padding={"length": TOO_MANY_BYTES}, data=b"")) is DOUBTFUL
+        kind_of_failure(
+            Replica(Files, format=PRICED_MODELS_FORMAT),
+            call("Files", "pad", padding={"length": TOO_MANY_BYTES}, data=b""),
+        )
+        is DOUBTFUL
     )
 
 
 def test_malformed_arguments_stop_no_node() -> None:
     entry = call("Files", "put", data=bytes(TOO_MANY_BYTES)) + b"trailing"
-    assert kind_of_failure(Replica(Files), entry) is DOUBTFUL
+    assert kind_of_failure(Replica(Files, format=PRICED_MODELS_FORMAT), entry) is DOUBTFUL
 
 
 def test_a_row_that_does_not_fit_is_left_to_the_other_voters() -> None:
