@@ -163,7 +163,7 @@ fn mismatch(files: &TlsFiles, key: &Key, chain: &[CertificateDer<'static>], host
     }
 
     let (file, name) = (files.cert.display(), leaf.name());
-    let owner = chain.iter().find(|one| key.signer_for(one).is_some()).and_then(|one| Certificate::parse(one));
+    let owner = chain.iter().find(|one| key.signer_for(one).is_some()).and_then(Certificate::parse);
     of_key(match owner {
         Some(ca) => format!("is the key of the CA {} in {file}; use the key of {name}", ca.name()),
         None => format!("is not the key of the certificate in {file} ({name}); use a matching key and certificate"),

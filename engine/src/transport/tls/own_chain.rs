@@ -42,7 +42,7 @@ impl OwnChain {
             other => (None, Fault::unexplained(other)),
         };
         let fault = diagnose(&self.verifier.trust, &self.chain, purpose, now).unwrap_or(unexplained);
-        let leaf = self.chain.first().and_then(|leaf| Certificate::parse(leaf));
+        let leaf = self.chain.first().and_then(Certificate::parse);
         Err(Rejection { alert, explanation: with_command(&fault, leaf.as_ref(), &self.key_path, self.host.as_ref()) })
     }
 
