@@ -37,9 +37,8 @@ def rehearse(
     process, with a different clock and set order. If the class has a new version, the upgrade is tested on the final
     state.
 
-    In both cases, the exit code is also 1 if a migration changes a method so that its calls fail until the activation.
-
-    The mistakes that a node would warn about go to stderr, and do not change the exit code.
+    Warnings go to stderr, and do not change the exit code. They name the mistakes that a node would warn about, and the
+    methods whose calls a migration breaks until its activation.
 
     To use code from another directory, give its file: `--against ../before/bank.py:Accounts`. Nothing is written to
     DIR, and the node may be running.
@@ -62,9 +61,9 @@ def rehearse(
         click.echo(_render.printable(f"warning: {warning}"), err=True)
 
     active = found.version if found else 0
-    failing_calls = calls_failing_until_activation(new.described, old.described if old else None, active)
-    for text in failing_calls:
-        click.echo(_render.printable(f"incompatible: {text}"), err=True)
+    # The application may avoid these calls until the activation, so they are no reason to fail.
+    for warning in calls_failing_until_activation(new.described, old.described if old else None, active):
+        click.echo(_render.printable(f"warning: {warning}"), err=True)
 
     changes = None
     if old is not None:
@@ -80,9 +79,6 @@ def rehearse(
         _report_changes(changes, output)
     else:
         raise InvalidUsage(_NOTHING_TO_COMPARE)
-
-    if failing_calls:
-        raise CliError("the migration makes calls fail until its version is active; change the methods listed above")
 
 
 def _print_changes(changes: Review) -> None:

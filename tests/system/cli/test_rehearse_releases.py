@@ -88,7 +88,7 @@ class Counter(Replicated, version=1):
 """
 
 
-async def test_a_migration_that_breaks_calls_fails_until_it_is_active(load: Load, tmp_path: Path) -> None:
+async def test_a_migration_that_breaks_calls_gets_a_warning_until_it_is_active(load: Load, tmp_path: Path) -> None:
     old = load(RENAMED, {"FIELD": "count"})
     before = {
         "@dataclass": f"import {old.__name__}\n@dataclass",
@@ -99,10 +99,13 @@ async def test_a_migration_that_breaks_calls_fails_until_it_is_active(load: Load
 
     for directory in ((), ("node-1",)):
         done = rehearse(tmp_path, new, old, *directory)
-        assert done.returncode == 1 and "calls of `Counter.add` fail while version 1 is active" in done.stderr
+        assert done.returncode == 0, done.stderr
+        assert "warning: calls of `Counter.add` fail while version 1 is active" in done.stderr
 
     later = load(RENAMED, {"FIELD": "amount"}, before)
-    assert answer(rehearse(tmp_path, later, new))["unmarked"] == []
+    done = rehearse(tmp_path, later, new)
+    assert answer(done)["unmarked"] == []
+    assert "Counter.add" not in done.stderr
 
 
 def difference(done: Any) -> dict[str, Any]:
