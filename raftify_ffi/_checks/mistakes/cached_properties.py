@@ -27,7 +27,9 @@ class CachedProperties:
         #: Rows and arguments are decoded for each use, so they start without cached values on every node.
         self._kept = {cls for field in interface.fields.values() if field.table is None for _, cls in field.own.classes}
 
-    def outdated_by_copy(self, cls: Any, changed: set[str] | None, nodes: list[ast.AST]) -> list[Source]:
+    def outdated_by_copy(
+        self, cls: Any, changed: set[str] | None, nodes: list[ast.AST], *, is_only_dumped: bool
+    ) -> list[Source]:
         """`cls` and the `changed` fields are None if they are not known. `nodes` lists those of the copying function."""
         candidates = [cls]
         if cls is None:
@@ -36,7 +38,11 @@ class CachedProperties:
         found = [list(self._outdated(one, changed)) for one in candidates]
         if not all(found):
             return []
-        return [_source(owner, name) for pairs in found for owner, name in pairs if not _discards(nodes, name)]
+
+        outdated = [(owner, name) for pairs in found for owner, name in pairs if not _discards(nodes, name)]
+        if is_only_dumped:
+            outdated = [(owner, name) for owner, name in outdated if name in owner.model_computed_fields]
+        return [_source(owner, name) for owner, name in outdated]
 
     def _outdated(self, cls: Any, changed: set[str] | None) -> Iterator[tuple[Any, str]]:
         if cls not in self._kept or not is_model(cls):

@@ -32,6 +32,7 @@ from .logged_values import LoggedValues
 from .model_calls import (
     clock_comparisons,
     creating_method,
+    hooks_that_set,
     model_that_validates,
     omitted_model_factories,
     validated_fields,
@@ -501,7 +502,7 @@ class _FunctionReader(ast.NodeVisitor):
             self._visit_validation(function.receiver, node, self._passed.of_validation(node))
         elif method == "model_construct":
             factories = omitted_model_factories(function.receiver, self._passed.of_keywords(node))
-            self._report_factories(function.receiver, node, factories)
+            self._report_factories(function.receiver, node, factories, runs_hooks=False)
 
     def _arguments_of(self, call: ast.Call, function: Any) -> Arguments:
         arguments = self._values.arguments_of(call, self._scope)
@@ -560,15 +561,23 @@ class _FunctionReader(ast.NodeVisitor):
         update = self._passed.of_update(node)
         changed = None if update is None else {*update, *self._passed.assigned_after(node)}
         nodes = self._search.nodes_in_function(self._tree)
-        for source in self._search.cached_properties.outdated_by_copy(cls, changed, nodes):
+        is_only_dumped = self._passed.is_only_dumped(node)
+        for source in self._search.cached_properties.outdated_by_copy(
+            cls, changed, nodes, is_only_dumped=is_only_dumped
+        ):
             self._report(node, source)
 
-    def _report_factories(self, cls: type[Any], node: ast.Call, factories: list[tuple[str, Any]]) -> None:
+    def _report_factories(
+        self, cls: type[Any], node: ast.Call, factories: list[tuple[str, Any]], *, runs_hooks: bool = True
+    ) -> None:
         for name, factory in factories:
             sources = self._sources_of_factory(factory)
             if not sources or name in self._passed.assigned_after(node):
                 continue
-            if not is_field_silenced(Check.CALL, cls, name):
+
+            hooks = hooks_that_set(cls, name) if runs_hooks else []
+            is_replaced = bool(hooks) and not any(map(self._sources_of_factory, hooks))
+            if not is_replaced and not is_field_silenced(Check.CALL, cls, name):
                 self._report(node, sources[0], f"{cls.__name__}.{name}")
 
     def _sources_of_factory(self, factory: Any) -> list[Source]:

@@ -17,6 +17,7 @@ from .names import UNKNOWN, Attributes, Bound, Instance, Scope, class_of, is_a
 
 #: A container may be a large table of data, which must not slow the start.
 _MAX_ITEMS: Final = 500
+_MAX_PARTS: Final = 100
 _SEQUENCES: Final = (list, tuple, set, frozenset)
 _MAPPINGS: Final = (dict, types.MappingProxyType)
 _SCALARS: Final = frozenset((str, bytes, int, float, bool, type(None)))
@@ -160,22 +161,22 @@ def may_call_arguments(function: Any) -> bool:
 
 def _objects(values: Iterable[Any]) -> list[Any]:
     """Leaves out the values that lead to no further function. One record of plain data has the methods of them all."""
-    objects = []
-    plain_classes = set(_SCALARS)
+    objects: dict[object, Any] = {}
     for one in itertools.islice(values, _MAX_ITEMS):
-        is_plain = _is_plain_data(one)
-        if one is not UNKNOWN and not (is_plain and type(one) in plain_classes):
-            objects.append(one)
-        if is_plain:
-            plain_classes.add(type(one))
-    return objects
+        if one is not UNKNOWN and type(one) not in _SCALARS:
+            objects.setdefault(_classes_of_plain_data(one) or id(one), one)
+    return list(objects.values())
 
 
-def _is_plain_data(value: Any) -> bool:
-    """The garbage collector tracks every function, and everything that holds one."""
-    if callable(value) or is_a(value, (Instance, Bound)):
-        return False
-    return all(part is type(value) or not gc.is_tracked(part) for part in gc.get_referents(value))
+def _classes_of_plain_data(value: Any) -> tuple[type[Any], frozenset[type[Any]]] | None:
+    """Returns its class and those of its parts, or None if it may hold a function."""
+    parts = [value]
+    for part in parts:  # it grows meanwhile
+        if callable(part) or is_a(part, (Instance, Bound)) or len(parts) > _MAX_PARTS:
+            return None
+        # The garbage collector tracks every function, and everything that holds one.
+        parts += [one for one in filter(gc.is_tracked, gc.get_referents(part)) if one is not type(part)]
+    return type(value), frozenset(map(type, parts))
 
 
 def _entries(container: Any) -> list[tuple[Any, Any]]:

@@ -27,6 +27,7 @@ _DUMP_OPTIONS: Final = {
     "round_trip",
     "warnings",
 }
+_DUMP_METHODS: Final = ("dict", "model_dump", "model_dump_json")
 #: The methods that add no key to their own dict.
 _READING_METHODS: Final = ("copy", "get", "items", "keys", "pop", "values")
 #: The methods and functions that add no key to a dict which they get as an argument.
@@ -49,10 +50,11 @@ class Passed(enum.IntEnum):
 Fields = dict[str, Passed] | None
 
 
-class _Variable(NamedTuple):
+class _Change(NamedTuple):
+    #: Where a variable is assigned, or its dict is changed.
+    place: ast.Name
+    #: What the dict may have afterwards.
     fields: Fields
-    #: The statements around its assignment. A later change in the same block certainly runs.
-    block: list[Any]
 
 
 class PassedFields:
@@ -63,7 +65,7 @@ class PassedFields:
         self._scope = scope
         self._tree = tree
         self._nodes = nodes
-        self._variables: dict[str, _Variable] = {}
+        self._changes: dict[str, list[_Change]] = {}
         self._parents: dict[ast.AST, ast.AST] = {}
 
     # ---- calls -------------------------------------------------------------------------------------------------------
@@ -110,9 +112,21 @@ class PassedFields:
                     if any(_is_variable(one, variable) for one in nodes_in(following.value)):
                         break
                     names.add(name)
-                case _:
+                case _ if isinstance(following, ast.Return) or any(
+                    _is_variable(one, variable) for one in nodes_in(following)
+                ):
                     break
         return names
+
+    def is_only_dumped(self, call: ast.Call) -> bool:
+        """Returns whether nothing but `model_dump` uses the call's result."""
+        uses: list[ast.AST] = [call]
+        match self._parent_of(call):
+            case ast.Assign(targets=[ast.Name() as target]) | ast.AnnAssign(target=ast.Name() as target):
+                uses = [one for one in self._nodes if _is_variable(one, target.id) and one is not target]
+
+        users = [self._parent_of(one) for one in uses]
+        return bool(users) and all(isinstance(one, ast.Attribute) and one.attr in _DUMP_METHODS for one in users)
 
     def record_class_of(self, node: ast.expr) -> Any:
         """Returns the class of a model, a dataclass or a Struct, or else None."""
@@ -121,14 +135,15 @@ class PassedFields:
                 return self.record_class_of(original)
 
         cls = class_of(self._scope.resolve(node))
-        return cls if is_a(cls, type) and field_names(cls) is not None else None
+        # A class without fields, such as `BaseModel`, stands for its subclasses.
+        return cls if is_a(cls, type) and field_names(cls) else None
 
     # ---- dicts -------------------------------------------------------------------------------------------------------
 
     def of_dict(self, node: ast.expr) -> Fields:
         match node:
-            case ast.Name(id=name) if name in self._variables:
-                return self._variables[name].fields
+            case ast.Name():
+                return self._of_variable(node)
             case ast.Dict(keys=keys, values=values):
                 return _merged(
                     self.of_dict(value) if key is None else _entry(key, value) for key, value in zip(keys, values)
@@ -185,23 +200,13 @@ class PassedFields:
             return
 
         fields = None if value is None else self.of_dict(value)
-        known = self._variables.get(target.id)
-        if known is None and fields is None:
-            return
-
-        statement = self._parent_of(target)
-        if self._has_other_name(target.id, statement):
+        if fields is not None and self._has_other_name(target.id, self._parent_of(target)):
             fields = None
-        block = self._block_of(statement)
-        if known is not None and block is not known.block and block is not self._tree.body:
-            self._variables[target.id] = known._replace(fields=_either(known.fields, fields))
-        else:
-            self._variables[target.id] = _Variable(fields, block)
+        self._record(target, fields)
 
     def use(self, node: ast.Name) -> None:
         """Applies what the code around a variable does to its dict. A use that is not understood may add any key."""
-        known = self._variables.get(node.id)
-        if known is None or known.fields is None:
+        if all(change.fields is None for change in self._changes.get(node.id, ())):
             return
 
         parent = self._parent_of(node)
@@ -210,34 +215,65 @@ class PassedFields:
             case ast.Subscript(slice=key, ctx=ast.Store()), ast.Assign(value=value) | ast.AnnAssign(
                 value=ast.expr() as value
             ):
-                self._add(node.id, _entry(key, value), around)
+                self._add(node, _entry(key, value), overrides=True)
             case ast.Subscript(slice=key, ctx=ast.Store()), _:
-                self._add(node.id, _entry(key, node), None)
+                self._add(node, _entry(key, node), overrides=False)
             case ast.Subscript(slice=ast.Constant(value=key), ctx=ast.Del()), _:
-                self._remove(node.id, key)
+                self._remove(node, key)
             case ast.Attribute(attr="pop"), ast.Call(args=[ast.Constant(value=key), *_]):
-                self._remove(node.id, key)
+                self._remove(node, key)
             case ast.Attribute(attr="setdefault"), ast.Call(args=[key, value]):
-                self._add(node.id, _entry(key, value), None)
+                self._add(node, _entry(key, value), overrides=False)
             case ast.Attribute(attr="update"), ast.Call() as call:
                 added = _merged([*map(self.of_dict, call.args), self.of_keywords(call)])
-                self._add(node.id, added, self._parent_of(call))
+                self._add(node, added, overrides=True)
             case ast.AugAssign(target=target, op=ast.BitOr(), value=value), _ if target is node:
-                self._add(node.id, self.of_dict(value), parent)
+                self._add(node, self.of_dict(value), overrides=True)
             case _ if isinstance(node.ctx, ast.Load) and not self._only_reads(node, parent, around):
-                self._add(node.id, None, None)
+                self._record(node, None)
 
-    def _add(self, name: str, added: Fields, statement: ast.AST | None) -> None:
-        """Without a statement, the old values of the keys may remain."""
-        known = self._variables[name]
-        is_certain = statement in known.block
-        fields = _merged([known.fields, added]) if is_certain else _either(known.fields, added)
-        self._variables[name] = known._replace(fields=fields)
+    def _add(self, variable: ast.Name, added: Fields, *, overrides: bool) -> None:
+        known = self._of_variable(variable)
+        self._record(variable, _merged([known, added]) if overrides else _either(known, added))
 
-    def _remove(self, name: str, key: object) -> None:
-        known = self._variables[name]
-        fields = {field: passed for field, passed in (known.fields or {}).items() if field != key}
-        self._variables[name] = known._replace(fields=fields)
+    def _remove(self, variable: ast.Name, key: object) -> None:
+        known = self._of_variable(variable)
+        if known is not None:
+            self._record(variable, {field: passed for field, passed in known.items() if field != key})
+
+    def _record(self, variable: ast.Name, fields: Fields) -> None:
+        self._changes.setdefault(variable.id, []).append(_Change(variable, fields))
+
+    def _of_variable(self, variable: ast.Name) -> Fields:
+        """Combines the changes back to the last one that certainly runs before this use."""
+        changes = self._changes.get(variable.id)
+        if not changes or changes[-1].fields is None:
+            return None
+
+        statements = self._statements_around(variable)
+        fields: Fields = {}
+        for change in reversed(changes):
+            fields = _either(fields, change.fields)
+            if fields is None:
+                return None
+
+            around_change = self._statements_around(change.place)
+            if around_change and any(one in statements for one in self._block_of(around_change[0])):
+                loops = [
+                    one for one in statements if isinstance(one, (ast.For, ast.While)) and one not in around_change
+                ]
+                return None if any(_assigns(loop, variable.id) for loop in loops) else fields
+
+        is_parameter = any(isinstance(one, ast.arg) and one.arg == variable.id for one in ast.walk(self._tree.args))
+        return None if is_parameter else fields
+
+    def _statements_around(self, node: ast.AST) -> list[ast.stmt]:
+        """Returns the innermost one first."""
+        statements = []
+        while (node := self._parent_of(node)) is not self._tree:
+            if isinstance(node, ast.stmt):
+                statements.append(node)
+        return statements
 
     def _only_reads(self, node: ast.Name, parent: ast.AST, around: ast.AST) -> bool:
         match parent:
@@ -261,7 +297,7 @@ class PassedFields:
         return any(function is one for one in _READING_FUNCTIONS) or is_logging(call, self._scope)
 
     def _has_other_name(self, name: str, assignment: ast.AST) -> bool:
-        """Returns whether other code can change the dict: through a second target, or from another function."""
+        """Returns whether other code can change the dict: through a second target, a pattern or another function."""
         if isinstance(assignment, ast.Assign) and len(assignment.targets) > 1:
             return True
         if isinstance(assignment, ast.NamedExpr):
@@ -269,6 +305,10 @@ class PassedFields:
 
         for node in self._nodes:
             if isinstance(node, (ast.Global, ast.Nonlocal)) and name in node.names:
+                return True
+            if isinstance(node, ast.MatchAs) and node.name == name:
+                return True
+            if isinstance(node, ast.MatchMapping) and node.rest == name:
                 return True
             is_nested = isinstance(node, (ast.FunctionDef, ast.Lambda)) and node is not self._tree
             if is_nested and any(_is_variable(one, name) for one in nodes_in(node)):
@@ -319,6 +359,12 @@ def _literal_names(node: ast.expr) -> set[str] | None:
 
 def _is_variable(node: ast.AST, name: str) -> bool:
     return isinstance(node, ast.Name) and node.id == name
+
+
+def _assigns(statement: ast.stmt, name: str) -> bool:
+    return any(
+        isinstance(one, ast.Name) and one.id == name and isinstance(one.ctx, ast.Store) for one in nodes_in(statement)
+    )
 
 
 def _passed(value: ast.expr) -> Passed:

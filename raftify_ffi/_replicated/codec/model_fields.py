@@ -74,6 +74,7 @@ def model_fields(cls: Any) -> list[ModelField]:
             default, factory = msgspec.NODEFAULT, type(default)
 
         aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+        aliases = [getattr(one, "path", [one])[0] for one in aliases]
         keywords = (name, *(one for one in aliases if isinstance(one, str)))
         fields.append(ModelField(name, annotation, default, factory, keywords))
     return fields

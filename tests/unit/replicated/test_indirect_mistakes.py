@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import ast
+import textwrap
 from typing import Any
 
 import pytest
 
 from raftify_ffi._checks.mistakes.calls import find_calls
+from raftify_ffi._checks.mistakes.handlers import Handlers
+from raftify_ffi._checks.mistakes.names import UNKNOWN, Attributes, Scope
 from raftify_ffi._replicated.definition.replicated import versions_of
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
@@ -75,6 +79,11 @@ DUMP = "fields = draft.model_dump()\n"
         "for number, one in enumerate(row):\n    Note(**one.model_dump())",
         "[Note(**one.model_dump()) for _, one in zip(range(3), drafts)]",
         "fields = dataclasses.asdict(form)\nCard(**fields)",
+        "fields = note.model_dump()\nif maybe:\n    del fields['id']\n    Note(**fields)",
+        f"fields = self.rows()\nif maybe:\n    {DUMP}    Note(**fields)",
+        "for one in drafts:\n    one = one.model_dump()\n    Note(**one)",
+        f"if maybe:\n    {DUMP}else:\n    fields = {{}}\nNote(**fields)",
+        f"{DUMP}for _ in row:\n    Note(**fields)",
     ],
 )
 def test_a_dump_that_lacks_a_field_gets_a_warning(load: Load, body: str) -> None:
@@ -110,10 +119,52 @@ def test_a_dump_that_lacks_a_field_gets_a_warning(load: Load, body: str) -> None
         f"if maybe:\n    {DUMP}    Draft(**fields)\nelse:\n    fields = note.model_dump()\n    Note(**fields)",
         "fields = note.model_dump(exclude={'title'})\nNote(**fields)",
         "fields = note.model_dump()\nfields['id'] = UUID(str(fields.pop('id')))\nNote(**fields)",
+        "fields = note.model_dump()\nif maybe:\n    del fields['id']\n    Draft(**fields)\nelse:\n    Note(**fields)",
+        "fields = self.rows()\nif maybe:\n    fields = {}\n    Draft(**fields)\nelse:\n    Note(**fields)",
+        "try:\n    fields = self.rows()\nexcept KeyError:\n    fields = {}\nNote(**fields)",
+        "if not form:\n    form = {}\nNote(**form)",
+        "fields = {}\nfor _ in row:\n    if fields:\n        Note(**fields)\n    fields = note.model_dump()",
+        "fields = {}\nmatch self.rows():\n    case [fields]:\n        Note(**fields)",
+        f"{DUMP}made = Note(**fields)\nself.count += 1\nmade.id = id",
+        "def copy(model: BaseModel):\n    fields = model.model_dump()\n    Note(**fields)\ncopy(note)",
     ],
 )
 def test_a_dump_that_may_have_the_field_gets_no_warning(load: Load, body: str) -> None:
     assert problems_in(load, NOTES, body) == []
+
+
+BEFORE = "@model_validator(mode='before')\n@classmethod\ndef fill(cls, data):\n    "
+AFTER = "@model_validator(mode='after')\ndef fill(self):\n    "
+
+
+@pytest.mark.parametrize(
+    ("hook", "count"),
+    [
+        (BEFORE + "return {'id': UUID(int=1), **data}", 0),
+        (BEFORE + "data.setdefault('id', UUID(int=1))", 0),
+        (BEFORE + "data['id'] = data.get('id') or UUID(int=1)", 0),
+        (AFTER + "self.id = UUID(int=1)", 0),
+        ("def __init__(self, **data):\n    super().__init__(id=UUID(int=1), **data)", 0),
+        (BEFORE + "data['id'] = uuid4()", 1),
+        (BEFORE + "data['title'] = ''", 1),
+        (BEFORE + "if 'id' in data: data['id'] = UUID(data['id'])", 1),
+        (AFTER + "self.id = self.id or UUID(int=1)", 1),
+    ],
+)
+def test_a_model_may_fill_in_the_field_itself(load: Load, hook: str, count: int) -> None:
+    edit = {
+        "BaseModel, Field": "BaseModel, Field, model_validator",
+        "class Note(Draft):": f"class Note(Draft):\n{textwrap.indent(hook, '    ')}",
+    }
+    assert len(problems_in(load, NOTES, f"{DUMP}Note(**fields)", edit)) == count
+
+
+def test_a_field_may_be_passed_at_the_path_of_its_alias(load: Load) -> None:
+    edit = {
+        "BaseModel, Field": "AliasPath, BaseModel, Field",
+        "Field(default": "Field(validation_alias=AliasPath('meta', 'id'), default",
+    }
+    assert problems_in(load, NOTES, "fields = {'meta': {'id': id}}\nNote(**fields)", edit) == []
 
 
 # ---- handlers --------------------------------------------------------------------------------------------------------
@@ -238,6 +289,23 @@ def test_a_handler_that_cannot_read_the_clock_gets_no_warning(load: Load, body: 
 def test_a_handler_is_found_among_many_records_of_its_class(load: Load) -> None:
     edit = {'RULES = (Rule("pay", pay),': 'RULES = (*(Rule(str(n), None) for n in range(300)), Rule("pay", pay),'}
     assert len(problems_in(load, HANDLERS, "RULES[len(event)].action(self)", edit)) == 1
+
+
+def test_a_table_of_plain_objects_is_read_once_for_each_class(load: Load) -> None:
+    program = """
+class Tag:
+    pass
+class Rule:
+    def __init__(self, *parts):
+        self.parts = list(parts)
+RULES = [*(Rule(number) for number in range(400)), Rule(Tag()), Rule(len), Rule(max)]
+def run():
+    pass
+"""
+    module = load(program)
+    attributes = Attributes([])
+    handlers = Handlers(Scope(module.run, UNKNOWN, attributes), attributes)
+    assert handlers.elements_of(ast.Name("RULES")) == [module.RULES[0], *module.RULES[-3:]]
 
 
 def test_a_warning_names_every_command_that_reaches_its_line(load: Load) -> None:
@@ -367,6 +435,8 @@ def test_a_copy_that_outdates_a_cached_property_gets_a_warning(load: Load, body:
     [
         ("self.tariffs['a'] = Tariff(net=tariff.tax)", {}),
         ("tariff.model_copy(deep=True)", {}),
+        ("Tariff.model_validate(tariff.model_copy(update={'net': 1}).model_dump())", {}),
+        ("copy = tariff.model_copy(update={'net': 1})\nTariff(**copy.model_dump())", {}),
         ("tariff.model_copy(update={'name': ''})", {}),
         (f"{COPY}\nself.tariffs['a'].__dict__.pop('tax', None)", {}),
         (COPY, {"@cached_property": "@property"}),
@@ -376,3 +446,11 @@ def test_a_copy_that_outdates_a_cached_property_gets_a_warning(load: Load, body:
 )
 def test_a_cached_property_that_stays_right_gets_no_warning(load: Load, body: str, edit: dict[str, Any]) -> None:
     assert problems_in(load, TARIFFS, body, edit) == []
+
+
+def test_the_dump_of_a_copy_has_the_outdated_value_of_a_computed_field(load: Load) -> None:
+    edit = {
+        "import BaseModel": "import BaseModel, computed_field",
+        "@cached_property": "@computed_field\n    @cached_property",
+    }
+    assert len(problems_in(load, TARIFFS, "tariff.model_copy(update={'net': 1}).model_dump()", edit)) == 1
