@@ -169,7 +169,7 @@ def _objects(values: Iterable[Any]) -> list[Any]:
 
 
 def _classes_of_plain_data(value: Any) -> tuple[type[Any], frozenset[type[Any]]] | None:
-    """Returns its class and those of its parts, or None if it may hold a function."""
+    """Returns its class and those of its parts, or None if it may contain a function."""
     parts = [value]
     for part in parts:  # it grows meanwhile
         if callable(part) or is_a(part, (Instance, Bound)) or len(parts) > _MAX_PARTS:
