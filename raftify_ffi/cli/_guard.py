@@ -167,7 +167,8 @@ def _processes_from_ps() -> list[_Process]:
 class _ExitRequests:
     """Asks each step of an interrupted program to exit, at most once.
 
-    A step that has been asked is responsible for its children, and may let them finish. They are asked once it has exited.
+    A step that has been asked is responsible for its children, and may let them finish. They are asked once it has exited,
+    or its time is up.
     """
 
     def __init__(self, program: int) -> None:
@@ -199,9 +200,19 @@ class _ExitRequests:
                 continue
 
             due += self._children_to_ask_with(step, running)
-            self._unasked.remove(step.pid)
-            with suppress(ProcessLookupError, PermissionError):
-                os.kill(step.pid, signal.SIGTERM)
+            self._ask(step.pid)
+
+    def ask_overdue(self) -> bool:
+        """Asks the steps whose parents have not stopped them in time. Returns whether any of them heeds SIGTERM."""
+        overdue = [pid for pid in self._unasked if signal.SIGTERM not in _ignored_signals(pid)]
+        for pid in overdue:
+            self._ask(pid)
+        return bool(overdue)
+
+    def _ask(self, pid: int) -> None:
+        self._unasked.remove(pid)
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, signal.SIGTERM)
 
     def _receives_forwarded(self, step: _Process) -> bool:
         # A shell starts its background steps with SIGINT and SIGQUIT ignored.
@@ -288,20 +299,27 @@ class _Guard:
         # A session that is newer than the signal may be a daemon that a step's trap is starting.
         self._requests.note_remaining([step for step in self._tree.scan() if self._tree.is_in_noted_session(step)])
 
-        deadline = time.monotonic() + _GRACE_PERIOD_S
-        while time.monotonic() < deadline:
-            running = [step for step in self._tree.scan() if not step.is_zombie]
-            if not running:
-                break
-
-            self._requests.ask_orphans(running)
-            readable, _, _ = select.select([self._connection], [], [], _POLL_INTERVAL_S)
-            if readable and not _receive(self._connection):
-                break
+        # A shell that defers its trap until its command has exited looks like a worker that lets its task finish.
+        is_overdue = self._wait_for_steps()
+        if is_overdue and self._requests.ask_overdue():
+            self._wait_for_steps()
 
         self._tree.prepare_to_kill()
         self._tree.kill()
         reap_children()
+
+    def _wait_for_steps(self) -> bool:
+        """Returns True if some still run after the grace period, and False once they have exited or the lock is lost."""
+        deadline = time.monotonic() + _GRACE_PERIOD_S
+        while running := [step for step in self._tree.scan() if not step.is_zombie]:
+            self._requests.ask_orphans(running)
+            if time.monotonic() >= deadline:
+                return True
+
+            readable, _, _ = select.select([self._connection], [], [], _POLL_INTERVAL_S)
+            if readable and not _receive(self._connection):
+                break
+        return False
 
 
 def _receive(connection: int, limit: int = 4096) -> bytes:

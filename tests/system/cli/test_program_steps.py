@@ -270,6 +270,21 @@ def test_a_lost_lock_kills_the_steps_that_are_still_cleaning_up(script: Script) 
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize("kind", ["group", "session"])
+def test_a_nested_scripts_trap_runs_although_the_signal_misses_its_foreground_command(
+    script: Script, kind: str
+) -> None:
+    nested = f"""trap 'sleep 0.5; touch trapped; exit 3' TERM; "{sys.executable}" -S step.py {kind}; echo done"""
+    (script.directory / "backup.sh").write_text(nested)
+    with script.start("lock", [], then="sh backup.sh; echo done") as holder:
+        eventually("the command", (script.directory / f"{kind}.started").exists)
+        holder.interrupt(signal.SIGTERM)
+        assert holder.wait(TIMEOUT) == 128 + signal.SIGTERM
+        assert (script.directory / f"{kind}.cleaned").exists()
+        assert (script.directory / "trapped").exists()
+
+
+@pytest.mark.deep
 def test_a_step_that_ignores_sigterm_is_killed_after_the_grace_period(script: Script) -> None:
     with script.start("lock", ["stubborn-session"], then="trap 'exit 3' INT; echo waits; wait") as holder:
         holder.wait_for_line("waits")
