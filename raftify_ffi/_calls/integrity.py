@@ -62,13 +62,43 @@ async def _statuses(
     )
 
 
+def lacks_version(status: Status, node_id: int) -> bool:
+    """Returns whether a member cannot apply the log with its application, or with its release of this package."""
+    library = status.format
+    if library is not None and library.supported.get(node_id, library.active) < library.active:
+        return True
+
+    versions = status.versions
+    if versions is None or not (known := versions.known.get(node_id)):
+        return False
+    needs_earlier_version = status.error is not None and status.applied_index < versions.since_index - 1
+    return versions.in_force not in known or (needs_earlier_version and min(known) == versions.in_force)
+
+
+def _connected(status: Status) -> set[int]:
+    return {status.node_id, *(node_id for node_id, peer in status.peers.items() if peer.connected)}
+
+
+def _is_paused_by_repair(status: Status) -> bool:
+    repair = status.repair
+    if repair is None or repair.phase == "done":
+        return False
+    blocks_others = status.is_leader or status.node_id == repair.source
+    return repair.source not in _connected(status) or (repair.error is not None and blocks_others)
+
+
 def _obstacle_to_comparison(index: int, status: Status) -> str | None:
-    """A leader starts a requested pass immediately, however large the state is, unless it is held back or in a repair."""
+    """A late start is no obstacle, even on a node with an error, because the leader may be in a long command."""
     running = status.verification.running if status.verification else None
     has_started = running is not None and running.started_index > index
-    is_expected = status.leader_id is not None and status.commit_index >= index
-    if has_started or not is_expected or status.error is None:
+    if has_started or status.leader_id is None or status.commit_index < index:
         return None
+
+    candidates = {status.leader_id, *_connected(status).intersection(status.voters)}
+    if not all(lacks_version(status, node_id) for node_id in candidates) and not _is_paused_by_repair(status):
+        return None
+    if status.error is None:
+        return "no voter applies commands; their statuses say why"
     return f"the leader has not started it, and node {status.node_id} reports: {status.error}"
 
 
@@ -78,8 +108,7 @@ def _obstacle_to_repair(index: int, status: Status) -> str | None:
     if repair is None or repair.index != index or versions is None:
         return None
 
-    running = {status.node_id, *(node_id for node_id, peer in status.peers.items() if peer.connected)}
-    awaited = running.intersection(repair.waiting_for)
+    awaited = _connected(status).intersection(repair.waiting_for)
     lacking = {node_id for node_id, known in versions.known.items() if known and versions.in_force not in known}
     if not awaited or not (awaited <= lacking or repair.source in awaited & lacking):
         return None

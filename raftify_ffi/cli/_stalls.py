@@ -1,4 +1,7 @@
-"""Ends the wait for work that has no time limit, such as a comparison, if the cluster cannot do it."""
+"""Ends the wait for work that has no time limit, such as a comparison, if the cluster cannot do it.
+
+A command that hangs looks like one that is slow, so a node that merely applies nothing only causes a warning.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +13,13 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from .._errors import ConnectionFailed, RaftTimeout
 from .._util.cancel_scope import cancel_all
+from . import _render
 from ._exit import CliError, ExitCode
 from ._node_status import NodeStatus, node_status
 
 if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
+    from .._model.status import Status
 
 T = TypeVar("T")
 
@@ -24,32 +29,46 @@ _APPLY_POLL_INTERVAL_S: Final = 0.1
 _LEADER_POLL_INTERVAL_S: Final = 0.5
 
 
-async def wait_until_caught_up(addr: str, status: NodeStatus, timeout: float, *, while_leader: bool = False) -> None:
-    """Waits until a node has applied what it had committed at `status`, for as long as it makes progress."""
-    target = status.commit_index
-    progressed_at = time.monotonic()
-    while status.applied_index < target:
-        if status.is_in_repair or (while_leader and not status.is_leader):
-            return
+class _StallWarning:
+    """Warns once if a node has applied none of its committed commands for a long time."""
 
-        stalled_for = time.monotonic() - progressed_at
-        if status.error and stalled_for > timeout:
+    def __init__(self) -> None:
+        self._applied_index = -1
+        self._progressed_at = time.monotonic()
+        self._has_warned = False
+
+    def observe(self, status: Status) -> None:
+        if status.applied_index != self._applied_index or status.applied_index >= status.commit_index:
+            self._applied_index = status.applied_index
+            self._progressed_at = time.monotonic()
+
+        stalled_for = time.monotonic() - self._progressed_at
+        if stalled_for > MIN_PATIENCE_S and not self._has_warned:
+            self._has_warned = True
+            reason = status.error or "it is busy, or stuck in a command"
+            _render.line(
+                f"warning: node {status.node_id} has applied no command for {stalled_for:.0f} s, and is at index "
+                f"{status.applied_index} of {status.commit_index}: {reason}. See its log; Ctrl-C stops the waiting",
+                err=True,
+            )
+
+
+async def wait_until_caught_up(addr: str, status: NodeStatus, timeout: float) -> None:
+    """Waits until a node has applied what it had committed at `status`, unless it cannot."""
+    from .._calls.integrity import lacks_version
+
+    target = status.commit_index
+    stall = _StallWarning()
+    while status.applied_index < target and not status.is_in_repair:
+        if status.error and lacks_version(status, status.node_id):
             raise CliError(
                 f"nothing was done, because node {status.node_id} applies no commands: {status.error}",
                 ExitCode.UNHEALTHY,
             )
-        if stalled_for > max(timeout, MIN_PATIENCE_S):
-            raise CliError(
-                f"nothing was done, because node {status.node_id} has applied no command for {stalled_for:.0f} s, and "
-                f"is at index {status.applied_index} of {target}; see its log, or raise --timeout if it is only busy",
-                ExitCode.UNHEALTHY,
-            )
 
+        stall.observe(status)
         await asyncio.sleep(_APPLY_POLL_INTERVAL_S)
-        applied = status.applied_index
         status = await node_status(addr, timeout)
-        if status.applied_index != applied:
-            progressed_at = time.monotonic()
 
 
 async def while_cluster_has_leader(client: RaftServiceClient, what: str, work: Awaitable[T], timeout: float) -> T:
@@ -73,11 +92,13 @@ async def _wait_for_lost_leader(client: RaftServiceClient, timeout: float) -> fl
     """Returns for how many seconds there has been none."""
     from .._calls.caller import caller_of
 
+    stall = _StallWarning()
     led_at = time.monotonic()
     while (waited := time.monotonic() - led_at) <= max(timeout, MIN_PATIENCE_S):
         await asyncio.sleep(_LEADER_POLL_INTERVAL_S)
         with suppress(RaftTimeout, ConnectionFailed):
             status = await caller_of(client).cluster_status(timeout)
+            stall.observe(status)
             if status.leader_id is not None:
                 led_at = time.monotonic()
     return waited

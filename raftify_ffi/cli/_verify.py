@@ -24,8 +24,8 @@ T = TypeVar("T")
 _BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
 
 _timeout_option = _options.timeout_with_help(
-    "How long to wait for the nodes to answer. The work itself has no time limit. A cluster that has lost its leader, "
-    f"or is stuck in a command, gets this long too, but at least {_stalls.MIN_PATIENCE_S:g} seconds."
+    "How long to wait for the nodes to answer. The work itself has no time limit. A cluster that has lost its leader "
+    f"gets this long too, but at least {_stalls.MIN_PATIENCE_S:g} seconds."
 )
 
 
@@ -66,11 +66,6 @@ def verify(addr: str, timeout: float, output: str) -> None:
     if len(newest.members) == 1:
         _render.say(output, "the cluster has one member, so there is nothing to compare", {"equal": True})
         return
-
-    # The other members' time to reply starts only once the leader has hashed a slice.
-    for node_addr, status in view.answers.items():
-        if status is newest:
-            asyncio.run(_stalls.wait_until_caught_up(node_addr, newest, timeout, while_leader=True))
 
     with Progress() as progress:
 

@@ -10,8 +10,9 @@ import pytest
 from raftify_ffi import Raft, RaftTimeout, Replicated, command
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import LoopCluster, free_addrs, nodes_at, quick_config
-from support.polling import until
+from support.polling import TIMEOUT, until
 from support.running.cli_runner import failure, raftify_cli
+from support.running.processes import CLI, Process
 
 pytestmark = pytest.mark.deep
 
@@ -94,7 +95,6 @@ async def test_the_commands_say_why_no_node_applies(tmp_path):
         addr = rafts[0].addr
         for command_line in (["verify"], ["repair", "--from=1", "--yes"]):
             said = failure(await cli(tmp_path, *command_line, addr), ExitCode.UNHEALTHY)
-            assert "nothing was done" in said
             assert "must apply commands of version 1" in said
         assert rafts[0].status.repair is None
 
@@ -120,13 +120,18 @@ async def test_one_member_that_applies_nothing_is_named(tmp_path):
         assert "nodes [3] apply no commands" in repaired.stderr
 
 
-async def test_verify_ends_if_every_node_is_stuck_in_a_command(tmp_path):
+@pytest.mark.parametrize("command_line", [["verify"], ["repair", "--from=1", "--yes"]], ids=["verify", "repair"])
+async def test_a_long_command_causes_only_a_warning(tmp_path, command_line):
     async with gated_cluster(tmp_path) as (cluster, may_apply, may_hash):
         may_hash.set()
         may_apply.clear()
         with pytest.raises(RaftTimeout):
-            await cluster.leader.raft.propose(b"stuck", timeout=1)
-        assert "has applied no command" in failure(await cli(tmp_path, "verify", cluster.addrs[1]), ExitCode.UNHEALTHY)
+            await cluster.leader.raft.propose(b"slow", timeout=1)
+
+        with Process([*CLI, *command_line, cluster.addrs[1]], tmp_path) as process:
+            await asyncio.to_thread(process.wait_for_line, "has applied no command")
+            may_apply.set()
+            assert await asyncio.to_thread(process.wait, TIMEOUT) == 0
 
 
 async def start_verifying(cluster, directory):

@@ -10,6 +10,7 @@ import pytest
 from raftify_ffi import (
     CheckProgress,
     ConnectionFailed,
+    LibraryFormat,
     MembershipError,
     RaftTimeout,
     RepairStatus,
@@ -50,6 +51,9 @@ async def test_a_repair_whose_node_stops_answering_times_out_as_committed() -> N
     assert caught.value.committed
 
 
+NOT_STARTED = "has not started it, and node 1 reports: the reason"
+
+
 def status_with(**fields: Any) -> Status:
     return Status(1, "a:1", Role.LEADER, leader_id=1, commit_index=6, error="the reason", **fields)
 
@@ -57,7 +61,13 @@ def status_with(**fields: Any) -> Status:
 @pytest.mark.parametrize(
     ("wait", "fields", "said"),
     [
-        (integrity.verify, {"verification": Verification()}, "has not started it, and node 1 reports: the reason"),
+        (integrity.verify, {"versions": Versions(1, known={1: (2,)})}, NOT_STARTED),
+        (integrity.verify, {"versions": Versions(2, since_index=4, known={1: (2,)})}, NOT_STARTED),
+        (integrity.verify, {"format": LibraryFormat(3, supported={1: 2})}, NOT_STARTED),
+        (integrity.verify, {"repair": RepairStatus(4, 2, (1,), "backup")}, NOT_STARTED),
+        (integrity.verify, {"repair": RepairStatus(4, 1, (1,), "backup")}, "did not finish within"),
+        (integrity.verify, {"versions": Versions(1, known={1: (1, 2)})}, "did not finish within"),
+        (integrity.verify, {"verification": Verification()}, "did not finish within"),
         (integrity.verify, {"verification": Verification(running=CheckProgress(6, 0, 0.0))}, "did not finish within"),
         (
             integrity.repair,
