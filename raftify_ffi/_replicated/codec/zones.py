@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import os
 import pickle
+import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from datetime import datetime, time, timedelta, timezone, tzinfo
+from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final, Literal
 from zoneinfo import ZoneInfo
@@ -33,7 +35,7 @@ class MissingZone(ValueError):
     """This machine lacks a zone that is stored."""
 
 
-class _LibraryZone(msgspec.Struct):
+class _LibraryZone(msgspec.Struct, frozen=True):
     """A zone of pytz or dateutil. It is restored by the same library, because their date arithmetic differs."""
 
     library: Literal["pytz", "dateutil"]
@@ -54,6 +56,13 @@ class _Zoned(msgspec.Struct, array_like=True):
 
 
 _decode_extension: Final = msgpack.Decoder(_Zoned).decode
+
+_SHORT_STRING: Final = b"|".join(b"%c.{%d}" % (0xA0 + length, length) for length in range(1, 32))
+#: Finds the library and the key in an encoded `_Zoned`. It can also match within other values.
+_STORED_ZONE: Final = re.compile(
+    rb"\x93[\xa8-\xba][0-9T:.-]{8,26}[\x00\x01]((?:\x83\xa7library.[a-z]+\xa3key)?(?:%b|\xd9.{33}))" % _SHORT_STRING,
+    re.DOTALL,
+)
 
 
 def has_zones(value: Any) -> bool:
@@ -143,6 +152,16 @@ def decode_if_zoned(data: Any) -> Any:
     return plain if times else None
 
 
+def load_zones_of(rows: Collection[bytes]) -> None:
+    """Raises `MissingZone` unless this machine has all zones of these encoded rows. It decodes one row for each."""
+    if _STORED_ZONE.search(b"".join(rows)) is None:
+        return
+
+    row_by_zone = {zone: data for data in rows for zone in _STORED_ZONE.findall(data)}
+    for data in set(row_by_zone.values()):
+        decode_if_zoned(data)
+
+
 def _from_extension(code: int, data: memoryview) -> datetime | time:
     if code not in _CLASSES:
         raise ValueError(f"unknown MessagePack extension {code}")
@@ -151,6 +170,7 @@ def _from_extension(code: int, data: memoryview) -> datetime | time:
     return value.replace(tzinfo=None if stored.zone is None else _zone(stored.zone), fold=stored.fold)
 
 
+@lru_cache(maxsize=4096)  # zoneinfo and dateutil keep only eight unused zones, and read the others from their files
 def _zone(stored: str | _LibraryZone | tuple[int, str]) -> tzinfo:
     if isinstance(stored, tuple):
         offset, name = stored[0] * _MICROSECOND, stored[1]

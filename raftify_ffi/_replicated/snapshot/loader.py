@@ -6,11 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+from ..codec.zones import load_zones_of
 from ..context import RESERVED_ATTRIBUTE, Moment
 from ..definition.interface import Interface
 from ..definition.layout import Field, Part
 from ..definition.state_id import new_restore_id
-from ..formats import SPLIT_VALUE_FORMAT
+from ..formats import SPLIT_VALUE_FORMAT, ZONED_ROW_FORMAT
 from .parts import owners
 from .sharing import Sharing
 
@@ -85,6 +86,7 @@ class Filling:
         name, attributes = field.attribute, self.attributes if owner is None else owner.__dict__
         if field.converted:
             if field.is_packed:
+                self._load_zones(field, value)
                 attributes[name].load(value)
             elif field.table is not None:
                 attributes[name].update(value)
@@ -99,6 +101,11 @@ class Filling:
             raise ValueError(f"the state contains the field {field.name} twice")
         else:
             self._join(attributes[name], value)
+
+    def _load_zones(self, field: Field, piece: dict[bytes, bytes]) -> None:
+        """A node that lacks a zone must not start. Otherwise a later command could stop all such nodes at once."""
+        if self._format >= ZONED_ROW_FORMAT and field.table is not None and field.table.has_times:
+            load_zones_of(piece.values())
 
     def _join(self, container: Any, more: Any) -> None:
         """Appends the items of a row. From library format 2 on, a row with one key may continue that key's value."""

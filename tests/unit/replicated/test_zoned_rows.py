@@ -191,13 +191,66 @@ def test_an_object_without_a_node_keeps_zones_but_an_initial_state_does_not(atom
     assert stored(Replica(lambda: state, format=9)) == stored(filled(datetime, SPRING, format=8))
 
 
+def remove_zone(monkeypatch, missing):
+    """Acts like a new process on a machine whose databases lack this zone."""
+
+    def without_zone(load):
+        def load_others(key, *period):
+            if key == missing:
+                raise zoneinfo.ZoneInfoNotFoundError(key)
+            return load(key, *period)
+
+        return load_others
+
+    monkeypatch.setattr(zones, "ZoneInfo", without_zone(ZoneInfo))
+    monkeypatch.setattr(pytz.tzinfo, "unpickler", without_zone(pytz.tzinfo.unpickler))
+    monkeypatch.setattr(tz, "gettz", without_zone(tz.gettz))
+    zones._zone.cache_clear()
+
+
+@pytest.mark.parametrize(
+    ("key", "load", "package"),
+    [
+        ("Europe/Paris", ZoneInfo, "tzdata"),
+        ("America/Argentina/ComodRivadavia", ZoneInfo, "tzdata"),  # the longest key
+        ("Europe/Paris", pytz.timezone, "pytz"),
+        ("Asia/Tokyo", tz.gettz, "dateutil"),
+    ],
+)
+async def test_a_node_that_lacks_the_zone_of_a_row_does_not_load_the_snapshot(key, load, package, monkeypatch):
+    class Diary(shelf(datetime, None)):
+        @command
+        def fill(self) -> None:
+            self.rows.update(dict.fromkeys(range(3), SPRING))
+            self.rows[1] = SPRING.astimezone(load(key))
+
+    replica = Replica(Diary, format=9)
+    replica.call(Diary.fill)
+
+    remove_zone(monkeypatch, key)
+    with pytest.raises(Exception, match=f"'{key}'.*install or update {package}"):
+        await replica.restart()
+
+
+async def test_bytes_that_look_like_a_missing_zone_are_loaded(monkeypatch):
+    [(_, lookalike)] = stored(filled(datetime, SPRING))
+    replica = filled(tuple[datetime | None, bytes], (None, lookalike))
+
+    remove_zone(monkeypatch, "Europe/Berlin")
+    await replica.restart()
+    assert replica.state.rows[1] == (None, lookalike)
+
+
+def test_reading_a_row_does_not_load_its_zone_again(monkeypatch):
+    replica = filled(datetime, SPRING)
+    monkeypatch.setattr(zones, "ZoneInfo", None)
+    assert replica.state.rows[1].tzinfo is BERLIN
+
+
 def test_a_node_that_lacks_the_zone_of_a_row_stops_instead_of_rejecting_the_command(monkeypatch):
     replica = filled(datetime, SPRING)
 
-    def without_database(key):
-        raise zoneinfo.ZoneInfoNotFoundError(key)
-
-    monkeypatch.setattr(zones, "ZoneInfo", without_database)
+    remove_zone(monkeypatch, "Europe/Berlin")
     with pytest.raises(Exception, match=r"Shelf.rows: .*'Europe/Berlin'.*install or update tzdata") as caught:
         replica.call(type(replica.state).touch)
     assert is_node_fault(caught.value)
