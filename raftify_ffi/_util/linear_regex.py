@@ -23,16 +23,16 @@ _MAX_STATES: Final = 20_000
 _MAX_CACHED_STEPS: Final = 50_000
 
 CharacterTest = Callable[[str], bool]
-#: Gets the previous and the next character. They are empty at the ends, and a final newline is `_LAST_NEWLINE`.
+#: Gets the previous and the next character. They are empty at the ends, and a final newline is `LAST_NEWLINE`.
 Assertion = Callable[[str, str], bool]
 #: Adds a part of a pattern to the automaton. It gets the state that follows that part, and returns its first state.
 Node = Callable[[int], int]
 
-_LAST_NEWLINE: Final = "\n\n"
+LAST_NEWLINE: Final = "\n\n"
 _MATCH: Final = 0
 
 
-def _is_word(char: str) -> bool:
+def is_word(char: str) -> bool:
     return char == "_" or (len(char) == 1 and ucd_3_2_0.category(char)[0] in "LN")
 
 
@@ -48,17 +48,17 @@ def _cases(char: str) -> list[str]:
 _CLASSES: Final[dict[str, CharacterTest]] = {
     "d": _is_digit,
     "s": str.isspace,
-    "w": _is_word,
+    "w": is_word,
     "D": lambda char: not _is_digit(char),
     "S": lambda char: not char.isspace(),
-    "W": lambda char: not _is_word(char),
+    "W": lambda char: not is_word(char),
 }
 _CONTROLS: Final = dict(zip("afnrtv", "\a\f\n\r\t\v"))
 _ASSERTIONS: Final[dict[str, Assertion]] = {
     "A": lambda before, _: not before,
     "Z": lambda _, after: not after,
-    "b": lambda before, after: _is_word(before) != _is_word(after),
-    "B": lambda before, after: _is_word(before) == _is_word(after),
+    "b": lambda before, after: is_word(before) != is_word(after),
+    "B": lambda before, after: is_word(before) == is_word(after),
 }
 _FLAGS: Final = re.compile(r"\(\?([ims]+)\)")
 _GROUP: Final = re.compile(r"\((?:\?:|\?P<[A-Za-z_]\w*>|(?!\?))", re.ASCII)
@@ -91,7 +91,7 @@ class LinearRegex:
     def search(self, text: str) -> bool:
         states: frozenset[int] | None = frozenset()
         before, steps, moves = "", 0, self._moves
-        ending = (_LAST_NEWLINE, "") if text.endswith("\n") else ("",)
+        ending = (LAST_NEWLINE, "") if text.endswith("\n") else ("",)
         for char in chain(text.removesuffix("\n"), ending):
             assert states is not None
             states, before, cost = moves.get((states, before, char)) or self._move(states, before, char)
@@ -115,7 +115,7 @@ class LinearRegex:
                     following.update(successors if char and test(char[0]) else ())
                 elif assertion is None or assertion(before, char):
                     pending += successors
-        kind = "\n" if char[:1] == "\n" else "a" if _is_word(char) else " "
+        kind = "\n" if char[:1] == "\n" else "a" if is_word(char) else " "
         move = None if _MATCH in seen else frozenset(following), kind, len(seen)
         self._cached_steps += len(seen)
         if self._cached_steps > _MAX_CACHED_STEPS:
@@ -167,7 +167,7 @@ class LinearRegex:
         if self._skip("^"):
             assertion = lambda before, _: before in ("", newline)  # noqa: E731
         elif self._skip("$"):
-            assertion = lambda _, after: after in ("", _LAST_NEWLINE, newline)  # noqa: E731
+            assertion = lambda _, after: after in ("", LAST_NEWLINE, newline)  # noqa: E731
         elif self._text[self._at] == "\\" and (assertion := _ASSERTIONS.get(self._text[self._at + 1 : self._at + 2])):
             self._at += 2
         else:

@@ -146,10 +146,11 @@ class ArgumentCodec:
         return values
 
     def _decode_with_patterns(self, data: bytes | memoryview | msgspec.Raw, state: Any) -> Any:
-        if state.__dict__[RESERVED_ATTRIBUTE]._format < LINEAR_PATTERN_FORMAT and not RUNNING.asks:
-            return self._decode_backtracking(data)
-
         assert self._patterns is not None
+        if state.__dict__[RESERVED_ATTRIBUTE]._format < LINEAR_PATTERN_FORMAT and not RUNNING.asks:
+            # Callers do not know the format, and send valid strings that `re` would never finish with.
+            return self._decode(data) if self._patterns.passes_with_re(data) else self._decode_backtracking(data)
+
         read = self._decode(data)
         self._patterns.check(data)
         return read

@@ -59,9 +59,10 @@ def put(replica, value):
         (Team, Team(lead=LONG, roles={LONG: (1, LONG)})),
     ],
 )
-def test_a_long_valid_value_is_accepted(annotation, value):
+@pytest.mark.parametrize("format", [8, 9])
+def test_a_long_valid_value_is_accepted(annotation, value, format):
     holder = holder_of(annotation)
-    replica = Replica(holder, format=requested_format(holder))
+    replica = Replica(holder, format=format)
     replica.call(holder.put, value)
     assert LONG in repr(replica.call(holder.get))
 
@@ -92,6 +93,16 @@ def test_callers_and_nodes_reject_an_invalid_value_with_the_text_of_format_8(ann
 def test_a_long_invalid_value_is_rejected():
     with pytest.raises(Refused, match="matching regex"):
         put(Replica(holder_of(Signup), format=9), {"name": LONG + "!"})
+
+
+def test_a_pattern_whose_moves_do_not_fit_in_the_cache_is_matched():
+    pattern = r"^(a|b)*a[ab]{12}$"
+    start = "".join(random.Random(0).choices("ab", k=8000))
+    replica = Replica(holder_of(model_with(pattern)), format=9)
+
+    put(replica, {"name": start + "a" + "b" * 12})
+    with pytest.raises(Refused, match="matching regex"):
+        put(replica, {"name": start + "b" + "a" * 12})
 
 
 def test_the_signature_keeps_the_pattern_and_a_client_without_the_class_checks_it():
