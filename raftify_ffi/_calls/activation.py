@@ -51,12 +51,13 @@ async def _wait_for_zones(
     """Waits for the library format in which a migration keeps time zones. Returns why it cannot be activated, or `""`."""
     needed = description.zone_format
     while format is not None and format.active < needed:
-        if older := sorted(member for member, supported in format.supported.items() if supported < needed):
+        older = sorted(member for member, supported in format.supported.items() if supported < needed)
+        if older and description.replaces_times:
             return (
                 f"version {description.version + 1} may move times into a table, which keeps their named zones only "
                 f"from library format {needed} on; upgrade raftify_ffi on node {', '.join(map(str, older))} first"
             )
-        if format.waiting_for or remaining(limit, begun) == 0:
+        if older or format.waiting_for or remaining(limit, begun) == 0:
             break  # the leader reports a member that is down, or lacks the version
 
         await asyncio.sleep(_POLL_INTERVAL_S)

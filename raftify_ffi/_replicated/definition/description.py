@@ -64,6 +64,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     obstacle: str = ""
     #: The library format without which that activation would lose time zones, if there is one.
     zone_format: int = 0
+    #: Whether it removes a field with times, or turns it into a table. Only then does an older member prevent it.
+    replaces_times: bool = False
 
 
 def base_names(cls: type[Any]) -> list[str]:

@@ -29,7 +29,7 @@ from ..snapshot.read_back import ReadBack
 from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
-from ..versions.requested_format import may_move_zones_to_rows
+from ..versions.requested_format import may_move_zones_to_rows, replaces_field_with_times
 from .class_facts import ClassFacts
 from .host import MachineHost
 from .next_state import NextState, replace_attributes, stays_active
@@ -100,6 +100,11 @@ class Activation:
         old = self._machine.interface
         new = self._machine.interfaces.get(old.version + 1)
         return ZONED_ROW_FORMAT if new is not None and may_move_zones_to_rows(old, new) else 0
+
+    def next_version_replaces_times(self) -> bool:
+        old = self._machine.interface
+        new = self._machine.interfaces.get(old.version + 1)
+        return new is not None and replaces_field_with_times(old, new)
 
     async def advance_to(self, version: int, index: int) -> None:
         """Activates each version up to this one, at the entry with this index."""

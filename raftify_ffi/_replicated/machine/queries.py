@@ -116,6 +116,7 @@ def _description(machine: MachineView, path: bytes) -> Description:
     description = describe(machine.interface)
     description.obstacle = machine.activation.obstacle_to_next_version()
     description.zone_format = machine.activation.zone_format_of_next_version()
+    description.replaces_times = machine.activation.next_version_replaces_times()
     active = {method.name for method in description.methods}
     for version in range(description.version + 1, max(machine.interfaces) + 1):
         with suppress(Refused):  # that version lacks the part

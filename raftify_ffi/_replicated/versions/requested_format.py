@@ -86,8 +86,16 @@ def has_times_in_rows(interface: Interface) -> bool:
 def may_move_zones_to_rows(old: Interface, new: Interface) -> bool:
     """Whether an activation before `ZONED_ROW_FORMAT` could drop the named zones that the state has."""
     can_move_data = old.cls is not new.cls or new.has_hooks
-    may_have_zones = any(field.own.times for field in old.fields.values() if field.table is None)
-    return can_move_data and may_have_zones and has_times_in_rows(new)
+    return can_move_data and bool(_plain_fields_with_times(old)) and has_times_in_rows(new)
+
+
+def replaces_field_with_times(old: Interface, new: Interface) -> bool:
+    """Whether an activation removes a field that can hold named zones, or turns it into a table."""
+    return not _plain_fields_with_times(old) <= _plain_fields_with_times(new)
+
+
+def _plain_fields_with_times(interface: Interface) -> set[str]:
+    return {name for name, field in interface.fields.items() if field.table is None and field.own.times}
 
 
 def _table_types(interface: Interface) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from support.compat.older_releases import older_environment
 from support.harness import Launch, ProcessCluster
 from support.locations import PROGRAMS
 from support.polling import TIMEOUT, eventually
-from support.programs.format_8_node import Calendar, Desk, Members, OldCalendar, outcomes
+from support.programs.format_8_node import Calendar, Desk, Diary, Members, OldCalendar, OldDiary, outcomes
 from support.running.child_environment import environment
 from support.running.processes import run_command
 
@@ -91,3 +91,16 @@ def test_a_migration_to_a_table_is_rejected_while_a_member_would_drop_zones(tmp_
             client.set_version(2, timeout=TIMEOUT)
             assert client.call(Calendar.repeat_last) == "2027-03-31T09:00:00+02:00"
         assert_equal_states(cluster, Calendar)
+
+
+def test_a_migration_that_keeps_its_fields_with_times_does_not_wait_for_the_upgrade(tmp_path):
+    with ProcessCluster(tmp_path, program(OldDiary, is_upgraded=False)) as cluster:
+        with cluster.connect() as client:
+            client.call(OldDiary.plan, "Europe/Berlin")
+        for node in cluster.nodes:
+            node.restart(program(Diary, is_upgraded=node.id != 3), graceful=True)
+
+        cluster.transfer(cluster[1])
+        with cluster[1].connect() as client:
+            client.set_version(2, timeout=TIMEOUT)
+            assert client.call(Diary.zone) == "Europe/Berlin"
