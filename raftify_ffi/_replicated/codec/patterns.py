@@ -45,8 +45,7 @@ class _LazyDict(dict[Any, Any]):
 class _Matcher(LinearRegex):
     """Leaves single characters to `re`, so that classes and case have the same meaning as in msgspec.
 
-    It counts no steps, and so runs no Python code for most characters. It replaces those that the pattern cannot tell
-    apart by one of them, and follows a table of moves.
+    For speed, `search` maps equivalent characters to one representative, and then follows a cached transition table.
     """
 
     def __init__(self, text: str) -> None:

@@ -103,7 +103,7 @@ class Filling:
             self._join(attributes[name], value)
 
     def _load_zones(self, field: Field, piece: dict[bytes, bytes]) -> None:
-        """A node that lacks a zone must not start. Otherwise a later command could stop all such nodes at once."""
+        """Fails the restore if a zone is missing. Otherwise a later command could stop every node at once."""
         if self._format >= ZONED_ROW_FORMAT and field.table is not None and field.table.has_times:
             load_zones_of(piece.values())
 
