@@ -427,6 +427,7 @@ async fn until_final(
                 biased;
                 () = switched_from(cluster, &addr, &request, search_reason) => {}
                 () = sleep(jitter(backoff)) => {}
+                () = reconnected_for_newer_call(cluster, &addr, &request, progress), if kept.is_some() => {}
             }
         }
         // Such a retry would turn a definite rejection into a timeout with an unknown outcome. The caller's deadline timer
@@ -435,6 +436,24 @@ async fn until_final(
             return progress.sit_out().await;
         }
         backoff = backoff.saturating_mul(2).min(RETRY_BACKOFF_MAX);
+    }
+}
+
+/// Dials for the calls that wait behind this command, if it could not connect to `addr`. Returns once a node is
+/// connected. After an outage, a new call would otherwise wait for the long backoff of an old one.
+async fn reconnected_for_newer_call(cluster: &Cluster, addr: &str, request: &Request, progress: &Progress) {
+    let is_down = cluster.health(addr, |health| health.was_down());
+    let Some(place) = progress.place.as_ref().filter(|_| is_down) else { return pending().await };
+    loop {
+        place.newer_call_is_due().await;
+        for _ in &cluster.members.configured {
+            let addr = cluster.pick_for(request);
+            if cluster.channel(&addr).await.is_ok() {
+                return;
+            }
+            cluster.leave(&addr);
+        }
+        sleep(jitter(RETRY_BACKOFF_MIN)).await;
     }
 }
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{timeout, timeout_at, Instant};
 
 use super::timing::{DRAIN_TIMEOUT, FAILED_DRAIN_TIMEOUT};
 use crate::error::{Committed, Error, ErrorCode};
@@ -57,6 +57,10 @@ struct Queue {
     /// By the number of the connection. None is empty.
     flights: BTreeMap<u64, Flight>,
     obstacle: Option<Obstacle>,
+    /// When the newest command that had to wait behind an unsent one was called.
+    queued_at: Option<Instant>,
+    /// Is notified of each such command.
+    queued: Arc<Notify>,
 }
 
 impl Queue {
@@ -116,7 +120,10 @@ impl SendOrder {
     pub(super) fn add_unsent(&self) -> Place {
         let mut queue = lock(&self.0);
         if queue.unsent.is_empty() {
-            queue.obstacle = None;
+            (queue.obstacle, queue.queued_at) = (None, None);
+        } else {
+            queue.queued_at = Some(Instant::now());
+            queue.queued.notify_one();
         }
         let ticket = queue.new_ticket();
         queue.unsent.insert(ticket, Arc::default());
@@ -178,6 +185,19 @@ impl Place {
         let mut queue = lock(&self.order.0);
         if queue.obstacle.as_ref().is_none_or(|obstacle| obstacle.cleared_at.is_some()) {
             queue.obstacle = Some(Obstacle { reason: format!("cannot connect: {addr}: no reply"), cleared_at: None });
+        }
+    }
+
+    /// Waits until the newest command behind this one would try to connect, if it had a backoff of its own.
+    pub(super) async fn newer_call_is_due(&self) {
+        let (queued_at, queued) = {
+            let queue = lock(&self.order.0);
+            (queue.queued_at, Arc::clone(&queue.queued))
+        };
+        match queued_at {
+            // Each wait doubles that command's age.
+            Some(at) => drop(timeout(at.elapsed(), queued.notified()).await),
+            None => queued.notified().await,
         }
     }
 

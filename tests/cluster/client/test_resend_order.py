@@ -7,13 +7,14 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from raftify_ffi import RaftError, RaftServiceClient, Replicated, command, connect_blocking
+from raftify_ffi import Raft, RaftError, RaftServiceClient, Replicated, command, connect_blocking
 from support.faults.resetting_relay import ResettingRelay
-from support.harness import LoopCluster
+from support.harness import LoopCluster, free_addrs, quick_config
 from support.polling import TIMEOUT, until
 
 #: Makes most of a burst wait on the leader.
@@ -200,6 +201,33 @@ async def test_a_call_behind_a_resend_fails_as_not_committed_and_says_why(raft_c
                 await late
         assert raised.value.retryable
         await writer.check(cluster)
+
+
+async def test_new_calls_dial_without_waiting_for_the_backoff_of_an_old_one(tmp_path: Path) -> None:
+    (addr,) = free_addrs(1)
+    dials = 0
+
+    def hang_up(_: asyncio.StreamReader, connection: asyncio.StreamWriter) -> None:
+        nonlocal dials
+        dials += 1
+        connection.close()
+
+    async with RaftServiceClient.connect(addr, session=True) as client:
+        writer = Writer(client)
+        async with Raft.build(1, addr, Numbers(), quick_config(tmp_path)):
+            await writer.propose()
+
+        host, _, port = addr.rpartition(":")
+        async with await asyncio.start_server(hang_up, host, int(port)):
+            # The first command alone would dial about once for every 15 calls.
+            while dials < 30:
+                writer.propose()
+                await asyncio.sleep(0.03)
+        assert len(writer.calls) < 150
+
+        async with Raft.build(1, addr, Numbers(), quick_config(tmp_path)) as node:
+            await asyncio.gather(*writer.calls)
+            assert node.store.applied == list(range(len(writer.calls)))
 
 
 async def test_a_batch_of_the_blocking_client_keeps_its_order(raft_cluster: StartCluster) -> None:
