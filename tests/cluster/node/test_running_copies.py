@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -73,6 +74,10 @@ class Site:
         for raft in self.live.values():
             assert await raft.propose(b"owner=production") == b"production"
             assert all(peer.addr == self.addrs[one] for one, peer in raft.status.peers.items())
+
+
+def records_addresses(nodes: Mapping[int, Node], addrs: Mapping[int, str]) -> bool:
+    return all(peer.addr == addrs[one] for raft in nodes.values() for one, peer in raft.status.peers.items())
 
 
 async def _close(raft: Node) -> None:
@@ -179,6 +184,30 @@ async def test_a_copy_of_a_stopped_cluster_and_its_original_start_in_any_order(t
         copies = await site.start_all("copy", new_addrs(1, 2, 3))
         assert await copies[1].propose(b"owner=staging") == b"production"
         site.live |= await site.start_all("live", site.addrs, 1, 2)
+        await site.check_original()
+
+
+async def test_a_copied_cluster_that_has_moved_again_does_not_stop_an_original_that_dials_it(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with running_site(tmp_path) as site:
+        for raft in site.live.values():
+            await raft.close()
+        site.copy()
+        copies: dict[int, Node] = {}
+        for new in (new_addrs(1, 2, 3), new_addrs(1, 2, 3)):
+            for raft in copies.values():
+                await raft.close()
+            copies = await site.start_all("copy", new)
+            await until(partial(records_addresses, copies, new))
+            await copies[1].propose(b"owner=staging")
+            await wait_settled(list(copies.values()))
+
+        original = await site.start("live", 3, site.addrs[3], {**new, 3: site.addrs[3]})
+        await until(lambda: original.is_finished() or f"takes the process at {new[3]} for node 3" in caplog.text)
+        await original.close()
+
+        site.live = await site.start_all("live", site.addrs)
         await site.check_original()
 
 

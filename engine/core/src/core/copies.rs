@@ -6,7 +6,9 @@ use super::Core;
 use crate::peers::copies::{
     former_address_is_in_use, is_a_copy, is_an_old_directory, is_taken_for_a_copy, Original, Probe, Screening,
 };
-use crate::peers::left_behind::{after_handshake, earlier_peers, has_departed, recorded_addresses, Departure};
+use crate::peers::left_behind::{
+    after_handshake, earlier_peers, has_departed, may_have_departed, recorded_addresses, Departure,
+};
 use crate::peers::original::{Contest, ReceivedRefusal, Standing};
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::error::{Error, ErrorCode};
@@ -143,6 +145,12 @@ impl Core {
         self.local.identity.past.left_behind.get(&member).is_some_and(|former| former == addr)
     }
 
+    /// Whether this node has left an address of the sender behind, and the sender's directory dates from before that.
+    fn has_departed_without(&self, hello: &Hello) -> bool {
+        let former = self.local.identity.past.left_behind.get(&hello.node_id);
+        former.is_some() && former != hello.left_behind.get(&hello.node_id)
+    }
+
     /// Whether the roll calls in this `Hello` may be those of a copied cluster. They are not if the operator has given
     /// this node the sender's new address.
     fn may_be_from_copied_cluster(&self, hello: &Hello) -> bool {
@@ -179,7 +187,7 @@ impl Core {
 
         let original_addr = original.addr.clone();
         // To a copied cluster, the original looks like an old directory, and `WentBack` would stop it.
-        let (verdict, reason) = if self.is_old_directory(hello) && !self.has_left_behind(member, &hello.addr) {
+        let (verdict, reason) = if self.is_old_directory(hello) && !self.has_departed_without(hello) {
             (Verdict::WentBack, is_an_old_directory(member, &hello.addr, &original_addr))
         } else {
             (Verdict::Copy, is_a_copy(member, &original_addr))
@@ -215,7 +223,7 @@ impl Core {
             is_own_addr: recorded == Some(addr) && original_addr == addr,
             may_come_from_there: recorded != Some(addr) || self.has_left_behind(id, original_addr),
             has_peer_departed: hello.left_behind.get(&id).is_some_and(|left| left == addr)
-                || has_departed(&self.local.cluster, hello),
+                || may_have_departed(&self.local.cluster, hello),
         };
         match Some(refusal.check()).filter(|_| self.local.is_of_our_cluster(hello)) {
             Some(Standing::Copy) => self.stop_for_good(is_a_copy(id, original_addr)),

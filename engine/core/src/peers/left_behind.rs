@@ -114,6 +114,12 @@ pub(crate) fn has_departed(cluster: &ClusterState, hello: &Hello) -> bool {
     recorded.is_some() && hello.left_behind.get(&hello.node_id) == recorded
 }
 
+/// Like [`has_departed`], but also true if the sender has departed again since. It remembers only its last address then.
+pub(crate) fn may_have_departed(cluster: &ClusterState, hello: &Hello) -> bool {
+    let is_elsewhere = cluster.member(hello.node_id).is_some_and(|member| member.addr != hello.addr);
+    has_departed(cluster, hello) || (is_elsewhere && hello.left_behind.contains_key(&hello.node_id))
+}
+
 pub(crate) fn recorded_addresses(cluster: &ClusterState) -> Addresses {
     let members = cluster.members().iter().filter(|member| !member.addr.is_empty());
     members.map(|member| (member.id, member.addr.clone())).collect()
