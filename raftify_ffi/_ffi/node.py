@@ -277,6 +277,10 @@ class NativeNode(Pointer):
         """Reports the bytes that are left below the store's own limits, or None if it has none."""
         self.change_setting("prepare_room", "" if room is None else room)
 
+    def report_prepare_taken(self, count: int) -> None:
+        """Reports that the store begins to run the application's commands of another batch."""
+        self.change_setting("prepare_taken", count)
+
     def report_snapshot_overhead(self, size: int) -> None:
         """Reports the bytes that a snapshot has beyond the state's size."""
         self.change_setting("snapshot_overhead", size)

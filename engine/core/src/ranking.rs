@@ -121,7 +121,7 @@ fn election_timeouts(local: &Local, count: u64) -> Micros {
     micros(local.config.election_timeout()).saturating_mul(count)
 }
 
-fn hung_program(local: &Local) -> Micros {
+pub(crate) fn hung_program(local: &Local) -> Micros {
     micros(local.config.tick_interval).saturating_mul(local.config.hung_program_ticks())
 }
 
@@ -229,7 +229,7 @@ impl Ranking {
     }
 
     pub fn is_application_hung(&self, local: &Local) -> bool {
-        self.delays.application_wait() >= hung_program(local)
+        self.delays.unexcused_wait() >= hung_program(local)
     }
 
     /// Whether this node has just stepped down for lack of progress. It has the longest log, so it would win again.
@@ -379,7 +379,8 @@ impl Ranking {
         if self.is_application_hung(local) && (is_working || voter.applied == Applied::Unknown) {
             return Some(Reason::HungApplication(self.delays.application_wait()));
         }
-        if self.applying.duration >= max_lag(local) && self.is_steadily_ahead(local, voter) {
+        let is_stuck = self.applying.duration >= max_lag(local) && !self.delays.is_running_batch;
+        if is_stuck && self.is_steadily_ahead(local, voter) {
             return Some(Reason::StuckCommand);
         }
 
@@ -443,7 +444,8 @@ impl Ranking {
         let is_preferred = voter.priority > local.config.priority
             && !report.has_stepped_down
             && self.requested_term != consensus.term();
-        let is_far_behind = self.lag.duration >= max_lag(local) && !self.is_delayed_by_job(local);
+        let is_excused = self.is_delayed_by_job(local) || self.delays.is_running_batch;
+        let is_far_behind = self.lag.duration >= max_lag(local) && !is_excused;
 
         let reason = match self.lasting_delay(local).filter(is_faster) {
             Some(delay) => Reason::Slow(delay),

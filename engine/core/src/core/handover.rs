@@ -6,7 +6,7 @@ use super::Core;
 use crate::clock::micros;
 use crate::compatibility::needs_switch;
 use crate::machine_versions::held_back_voters;
-use crate::ranking::{OwnFacts, SLOW_DELAY_MS};
+use crate::ranking::{hung_program, OwnFacts, SLOW_DELAY_MS};
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskState;
 use crate::types::handover::Reason;
@@ -21,7 +21,10 @@ impl Core {
 
     /// Reports for how long work has been waiting for the application to accept it. Call it before each tick.
     pub fn note_application_wait(&mut self, wait: Duration) {
-        self.transfers.ranking.delays.note_application_wait(&self.local, micros(wait));
+        let overrun = self.prepare.overrun(&self.local, hung_program(&self.local));
+        // Later commands wait in the prepare step, so a batch that never ends may be the only work of the application.
+        let wait = micros(wait).max(overrun.unwrap_or(0));
+        self.transfers.ranking.delays.note_application_wait(&self.local, wait, overrun == Some(0));
     }
 
     /// Returns that wait, without pauses of the whole process.

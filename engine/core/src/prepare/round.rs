@@ -31,12 +31,18 @@ use crate::types::wire::ForwardAnswer;
 
 /// The number of rounds whose answers may wait for confirmation. It bounds the memory of a partitioned leader.
 const MAX_UNCONFIRMED_ROUNDS: usize = 8;
+/// For how long a batch that the state machine is running may keep its leader from counting as hung.
+const MAX_RUN_TIME: Micros = 30_000_000;
 
 pub(super) struct Round {
     /// The request to the state machine. `None` if it is not asked.
     request: Option<u64>,
     pub time_us: u64,
     began_at: Micros,
+    /// The setting `prepare_taken` at that time.
+    taken_before: Option<u64>,
+    /// The time that the most patient caller had left.
+    longest_timeout: Micros,
     /// Whether a transaction was open at that time.
     began_in_transaction: bool,
     pub tickets: Vec<Ticket>,
@@ -108,6 +114,15 @@ impl PrepareStep {
             && self.unconfirmed.len() < MAX_UNCONFIRMED_ROUNDS
     }
 
+    /// If the state machine is running the commands of a batch, returns for how long that has counted as a hang. The
+    /// count starts `hung_after` before the latest deadline, so that a hang is found at that deadline.
+    pub(crate) fn overrun(&self, local: &Local, hung_after: Micros) -> Option<Micros> {
+        let round = self.round.as_ref()?;
+        let is_running = round.verdicts.is_none() && round.taken_before != local.config.prepare_taken;
+        let allowed = round.longest_timeout.saturating_sub(hung_after).min(MAX_RUN_TIME);
+        is_running.then(|| local.now.saturating_sub(round.began_at).saturating_sub(allowed))
+    }
+
     /// Whether a new round has something to do. It wakes the waiting commands if the state machine has asked for them.
     pub(crate) fn has_round_work(&mut self, draining: bool) -> bool {
         self.draining = draining;
@@ -153,6 +168,8 @@ impl PrepareStep {
             request,
             time_us,
             began_at: local.now,
+            taken_before: local.config.prepare_taken,
+            longest_timeout: proposals.iter().map(|one| one.timeout.unwrap_or(Micros::MAX)).max().unwrap_or(0),
             began_in_transaction: self.in_transaction,
             tickets,
             bytes,

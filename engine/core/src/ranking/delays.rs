@@ -89,6 +89,10 @@ pub(crate) struct Delays {
     application_waits: Waits,
     late_ticks: Waits,
     application_wait: Micros,
+    /// The part of that wait for which no running batch of the prepare step accounts.
+    unexcused_wait: Micros,
+    /// Whether such a batch accounts for the wait now.
+    pub is_running_batch: bool,
     interval_number: Option<u64>,
     /// The newest one is first.
     intervals: VecDeque<Interval>,
@@ -122,6 +126,10 @@ impl Delays {
         self.application_wait
     }
 
+    pub fn unexcused_wait(&self) -> Micros {
+        self.unexcused_wait
+    }
+
     pub fn note_late_tick(&mut self, late: Micros) {
         self.late_ticks.add(late);
         for timer in [&mut self.syncs, &mut self.commands] {
@@ -129,13 +137,15 @@ impl Delays {
         }
     }
 
-    pub fn note_application_wait(&mut self, local: &Local, wait: Micros) {
+    pub fn note_application_wait(&mut self, local: &Local, wait: Micros, is_excused: bool) {
         let tick = micros(local.config.tick_interval);
         self.application_wait = wait.min(self.application_wait.saturating_add(tick));
+        self.unexcused_wait = if is_excused { 0 } else { wait.min(self.unexcused_wait.saturating_add(tick)) };
+        self.is_running_batch = is_excused;
 
         // On average, a tick sees a short wait when half of it is over.
-        let remainder = self.application_wait.min(tick);
-        self.application_waits.add(self.application_wait.saturating_add(remainder));
+        let remainder = self.unexcused_wait.min(tick);
+        self.application_waits.add(self.unexcused_wait.saturating_add(remainder));
     }
 
     pub fn tick(&mut self, now: Micros, is_busy_with_snapshot: bool) {

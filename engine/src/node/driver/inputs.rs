@@ -128,6 +128,7 @@ impl Driver {
                 | "machine_progress"
                 | "prepare_command_size"
                 | "prepare_room"
+                | "prepare_taken"
                 | "snapshot_overhead"
                 | "store_disk_room"
                 | "store_notice"
@@ -136,8 +137,8 @@ impl Driver {
                 | "switch_checked_index"
         );
         let level = if is_routine { slog::Level::Debug } else { slog::Level::Info };
-        // The application reports its shares every second, which would flood even a debug log.
-        if name != "shares" {
+        // The application reports these so often that they would flood even a debug log.
+        if !matches!(name, "shares" | "prepare_taken") {
             self.log(level, "raft", || match &changed {
                 Ok(()) => format!("the setting {name} is now {value}"),
                 Err(error) => format!("the setting {name} was not changed: {}", error.message),
