@@ -19,7 +19,7 @@ async with Raft.build(1, "127.0.0.1:7001", Counter()) as raft:
 Where to start:
 
 - `Replicated`, with `@command` and `@query`, defines the replicated state. To handle commands and snapshots as bytes
-  instead, implement `StateMachine`.
+  instead, implement `StateMachine`. In a `Datastore`, only the leader runs commands, so they can be ordinary Python.
 - `Raft` is a node, and `Config` holds its settings. `run(store, nodes=NODES, node_id=1)` runs a process that is only
   a node.
 - `RaftServiceClient` calls a cluster from another process. `connect_blocking` does so without an event loop.
@@ -175,6 +175,7 @@ if TYPE_CHECKING:
     from ._node.raft import Raft, wait_for_termination
     from ._replicated.codec.json_type import Json
     from ._replicated.codec.since import Since
+    from ._replicated.datastore.base import Datastore
     from ._replicated.definition.methods import Command, Query, command, on_activation, query
     from ._replicated.definition.replicated import Replicated
     from ._replicated.table.typed import Table
@@ -277,6 +278,7 @@ _EXPORTS: Final = {
     "_node.raft": ("Raft", "wait_for_termination"),
     "_replicated.codec.since": ("Since",),
     "_replicated.codec.json_type": ("Json",),
+    "_replicated.datastore.base": ("Datastore",),
     "_replicated.definition.methods": ("Command", "Query", "command", "on_activation", "query"),
     "_replicated.definition.replicated": ("Replicated",),
     "_replicated.table.typed": ("Table",),
@@ -318,6 +320,7 @@ __all__ = [
     "Config",
     "ConnectionFailed",
     "CorruptData",
+    "Datastore",
     "DecodingError",
     "DigestPart",
     "DirectoryInUse",

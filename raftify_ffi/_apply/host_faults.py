@@ -97,6 +97,10 @@ def host_cause(error: BaseException, *, is_refused: bool) -> HostCause | None:
     return HostCause(None) if is_closed or _is_caused_by_recent_setting(error) else None
 
 
+def is_from_signal_handler(error: BaseException) -> bool:
+    return _signal_that_raised(error) is not None
+
+
 def _is_recognizable(error: BaseException) -> bool:
     may_match = type(error).__name__ in _CLASS_NAMES or isinstance(error, Warning)
     return may_match and _is_raised_by_python(error)

@@ -29,6 +29,7 @@ def stored_version(store: Store, directory: str) -> StoredVersion:
 
     stored = report["version_hash"]
     number = next((version for version, hashes in store.facts.possible_hashes.items() if stored in hashes), None)
+    number = next((version for version, start in store.facts.hash_prefixes.items() if stored.startswith(start)), number)
     if int(stored, 16) == 0:
         number = 1  # a cluster records no hash until its version changes
     return StoredVersion(number, stored, (report["snapshot"] or {}).get("index", 0))
@@ -64,7 +65,10 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
 
 def _announced(facts: StoreFacts, stored: StoredVersion, number: int, hash: str) -> str:
     """An older version whose hash is uncertain is announced without one. The head of its state is still checked."""
-    if len(possible := facts.possible_hashes.get(number, ())) > 1:
+    if number in facts.hash_prefixes:
+        is_pending = stored.number is not None and stored.number < number
+        hash = hash if is_pending else ""
+    elif len(possible := facts.possible_hashes.get(number, ())) > 1:
         is_older = number < max(facts.possible_hashes)
         is_mismatch = bool(stored.hash) and stored.number is None
         if stored.hash in possible:

@@ -175,6 +175,8 @@ class StoreFacts:
     supported_versions: tuple[tuple[int, str], ...] = ()
     #: Every hash that a cluster may have recorded for each of these versions.
     possible_hashes: Mapping[int, frozenset[str]] = field(default_factory=dict)
+    #: The versions whose whole hash matters only until they are active, each with the start that identifies it.
+    hash_prefixes: Mapping[int, str] = field(default_factory=dict)
     #: The versions that must not be activated, each with the reason.
     obstacles: Mapping[int, str] = field(default_factory=dict)
     #: Whether the next version is activated as soon as every member supports it.

@@ -45,12 +45,20 @@ def _due_key(time: float, name: str) -> bytes:
     return encode_float(time) + encode_text(name)
 
 
-def _postpone(change: Callable[..., None], name: str, *arguments: float) -> None:
-    """Leaves a change of an alarm to the end of the transaction. It must not fail there."""
+def alarm_size(name: str) -> int:
+    """Returns the bytes that a new alarm adds to the state."""
+    return _ALARM_BYTES + text_size(name)
+
+
+def checked_alarm_name(name: str) -> str:
     if not isinstance(name, str):
         raise TypeError(f"the name of an alarm must be a str, not {type(name).__name__}; convert it with str(…)")
-    plain_name = name.encode().decode()  # a snapshot holds neither a subclass nor a lone surrogate
-    RUNNING.changes.postponed.append(functools.partial(change, plain_name, *arguments))
+    return name.encode().decode()  # a snapshot holds neither a subclass nor a lone surrogate
+
+
+def _postpone(change: Callable[..., None], name: str, *arguments: float) -> None:
+    """Leaves a change of an alarm to the end of the transaction. It must not fail there."""
+    RUNNING.changes.postponed.append(functools.partial(change, checked_alarm_name(name), *arguments))
 
 
 @lost_in(2, "heap")

@@ -12,7 +12,7 @@ import click
 from .._archive.catalog import Catalog, Extent
 from .._archive.layout import Chunk
 from .._model.store_kind import SQL_STORE
-from .._replicated.api.stored import shown
+from .._replicated.api.stored import changes_of, shown
 from . import _archive_source as archives
 from . import _decode, _options, _progress, _render
 from ._exit import InvalidUsage
@@ -40,6 +40,8 @@ class Write(NamedTuple):
             return {**position, **_sql_view(entry.data)}
         if decoder is None and (call := shown(entry.data)) is not None and "call" in call:
             return {**position, **_call_view(_decode.jsonable(call))}
+        if decoder is None and (changes := changes_of(entry.data)) is not None:
+            return {**position, "write": changes}
         data = _decode.decoded(entry.data, decoder)
         return {**position, "write": _render.whole(data), "data": data}
 

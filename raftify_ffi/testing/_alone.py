@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import inspect
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, cast
 
 from msgspec import msgpack
 
@@ -14,9 +14,10 @@ from .._apply.offline import apply_command, restore_snapshot
 from .._apply.replies import text_of
 from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
+from .._model.prepare import PrepareBatch, Proposal
 from .._model.store import Applied, placed
-from .._replicated.api.classes import ResolvedPath, signature_of
-from .._replicated.api.nodes import inactive_fields, machine_of
+from .._replicated.api.classes import Replicated, ResolvedPath, signature_of
+from .._replicated.api.nodes import Rejection, inactive_fields, new_machine
 from ._states import State, snapshot_of, state_of_object
 
 
@@ -25,7 +26,7 @@ class Alone:
 
     def __init__(self, store: Any) -> None:
         self._class_name = type(store).__name__
-        self.machine = machine_of(store)
+        self.machine = new_machine(store) if isinstance(store, Replicated) else None
         self.store = self.machine or inspect_store(store)
         #: It finds nothing in a byte-level store.
         self.finder = MistakeFinder() if self.machine is None else MistakeFinder.without_node(self.machine)
@@ -35,8 +36,24 @@ class Alone:
         self._version = 1 if self.machine is None else self.machine.interface.version
 
     async def apply(self, command: bytes, applied: Applied) -> bytes:
-        """Applies a command. Exceptions from the store propagate."""
+        """Applies a command, after a datastore has run it as a leader would. Exceptions from the store propagate."""
+        if self.is_datastore:
+            command = self._prepared(command, applied.time)
         return await apply_command(self.store, command, placed(self._version, False, self.format)(*applied))
+
+    @property
+    def is_datastore(self) -> bool:
+        return self.machine is not None and self.machine.interface.is_datastore
+
+    def _prepared(self, command: bytes, time: float) -> bytes:
+        assert self.store.prepare_step is not None
+        batch = PrepareBatch([Proposal(command, None)], time, self._version, self.format, False, 0, lambda: None)
+        (verdict,) = cast("list[bytes | Exception]", self.store.prepare_step.prepare(batch))
+        if isinstance(verdict, Rejection) and isinstance(verdict.cause, Exception):
+            raise verdict.cause
+        if isinstance(verdict, Exception):
+            raise verdict
+        return verdict
 
     def shown(self, answer: bytes) -> str:
         """Formats the result of a command."""

@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
 
-from .. import Replicated
+from .. import Datastore, Replicated
 from .._apply.byte_store import inspect_store
 from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
-from .._replicated.api.nodes import Machine
+from .._replicated.api.nodes import new_machine
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference
@@ -54,6 +54,8 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     The commands run in several processes with different hash seeds, time zones and clocks, with a snapshot and a
     restore after each command. Each mistake that a node would warn about is issued as a `CheckWarning`.
 
+    The commands of a `Datastore` need not be deterministic, so only its snapshots and queries are checked.
+
     Args:
         store: The state machine's class, or a function that creates one. It must be defined at module level.
         commands: For a `Replicated` class, calls of commands and queries, written as
@@ -69,7 +71,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     first = b""
     mistakes: list[str] = []
     if isinstance(one, Replicated):
-        machine = Machine(one)
+        machine = new_machine(one)
         if machine.bootstrap.problems:
             raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.bootstrap.problems), [])
         first = machine.bootstrap.entry
@@ -78,8 +80,10 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
         mistakes += finder.findings.texts()
     else:
         inspect_store(one)
+    must_be_deterministic = not isinstance(one, Datastore)
+    environments = ENVIRONMENTS if must_be_deterministic else ENVIRONMENTS[:1]
     with ExitStack() as stack:
-        processes = [stack.enter_context(Process(setup, environment)) for environment in ENVIRONMENTS]
+        processes = [stack.enter_context(Process(setup, environment)) for environment in environments]
 
         def look(steps: list[Step], detail: int = -1) -> _Found | None:
             request = Request(steps, first, detail)
@@ -87,7 +91,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
                 process.ask(request)
             answers = [process.answer(Answer) for process in processes]
             mistakes.extend(answers[0].warnings)
-            return _first_fault(answers)
+            return _first_fault(answers, compares_runs=must_be_deterministic)
 
         found = look(steps)
         for text in mistakes:
@@ -133,7 +137,7 @@ def _where(store: object) -> Setup:
     return Setup([os.path.abspath(part) for part in sys.path], module, file, name)
 
 
-def _first_fault(answers: list[Answer]) -> _Found | None:
+def _first_fault(answers: list[Answer], *, compares_runs: bool) -> _Found | None:
     """Returns the earliest fault. Of several at the same step, it picks the most informative."""
     found = [_Found(fault.kind, fault.at, fault.text) for answer in answers for fault in answer.faults]
     base = answers[0]
@@ -142,7 +146,7 @@ def _first_fault(answers: list[Answer]) -> _Found | None:
         ("again", [(answer.plain, answer.again) for answer in answers]),
         ("restored", [(answer.plain, answer.restored) for answer in answers]),
     ):
-        for mine, theirs in pairs:
+        for mine, theirs in pairs if compares_runs else ():
             differing = (
                 (at, (here, there))
                 for at, (here, there) in enumerate(zip(mine, theirs))

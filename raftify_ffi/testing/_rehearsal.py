@@ -16,8 +16,8 @@ from .._bridge.recording import Recording, recorded
 from .._checks.releases.comparison import Comparison
 from .._checks.releases.policy import Policy, Verdict
 from .._checks.releases.release import Release
-from .._replicated.api.nodes import Change
-from .._replicated.api.stored import shown
+from .._replicated.api.nodes import Change, differences
+from .._replicated.api.stored import changes_of, shown
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
 from ._programs import check_own_modules, edited_plugins, locate, shared_modules
@@ -132,6 +132,7 @@ def review(new: Described, old: Described, accept_code: str | None = None, activ
     if is_accepted:
         marked += [Change(f"{one.text}, which is accepted") for one in comparison.of_code]
     obstacles = [Change(*text.split("; ", 1)) for version, text in new.obstacles.items() if version > active]
+    obstacles += _changes_of_stored_types(new, old, active)
     problems = comparison.problems() + obstacles
     can_accept = problems and not (comparison.of_schema or obstacles)
     verdicts = pair.commands(active, may_be_older=False)
@@ -166,6 +167,16 @@ def calls_failing_until_activation(new: Described, old: Described | None, active
         if version >= active:
             messages |= methods
     return list(messages.values())
+
+
+def _changes_of_stored_types(new: Described, old: Described, active: int) -> list[Change]:
+    """Returns why a datastore would not start on the data of the previous release."""
+    if new.release is None or active not in new.stored_types.keys() & old.stored_types.keys():
+        return []
+    found = differences(
+        new.release.schemas[active].name, old.stored_types[active].fields, new.stored_types[active].fields
+    )
+    return [Change(text, f"keep the previous class, and write `version={active + 1}, before=…`") for text in found]
 
 
 def rehearse(directory: Path, new: Program, old: Program | None) -> Rehearsal:
@@ -341,7 +352,7 @@ def _last_entry(recording: Recording, run: Replayed) -> str:
 def _command(data: bytes) -> str:
     call = shown(data)
     if call is None or "call" not in call:
-        return _short(repr(data))
+        return _short(changes_of(data) or repr(data))
     arguments = ", ".join(f"{name}={value!r}" for name, value in call["arguments"].items())
     path = f"at({', '.join(map(repr, call['at']))})." if "at" in call else ""
     return _short(f"{path}{call['call']}({arguments})")

@@ -77,7 +77,7 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault], cras
         after = await alone.state()
         if alone.machine is not None:
             await alone.finder.check_shared_objects(alone.machine.state)
-        if error is not None and not step.query and is_node_fault(error):
+        if error is not None and not (step.query or alone.is_datastore) and is_node_fault(error):
             faults.append(Fault("stops", number, text_of(error)))
         if before != after:
             change = difference(before, after, "before", "after")

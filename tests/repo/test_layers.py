@@ -73,6 +73,7 @@ REPLICATED_LAYERS = [
     ["timed", "versions"],
     ["digest", "size", "snapshot"],
     ["machine"],
+    ["datastore"],
     ["api"],
 ]
 INNER_HEIGHTS = {

@@ -106,6 +106,12 @@ def find_calls(interface: Interface) -> list[Finding]:
 
 
 def _entry_points(interface: Interface, attributes: Attributes) -> Iterator[tuple[str, Any]]:
+    if interface.is_datastore:  # only its migration must be deterministic
+        cls = interface.cls
+        if cls.__raftify__.before is not None and has_upgrade(cls):
+            yield f"{cls.__name__}.upgrade", bind(attributes.of_class(cls, "upgrade"), cls, Instance(cls))
+        return
+
     for path, cls, layout in interface.owners():
         functions = [signature.function for signature in layout.commands.values()]
         functions += [hook for hooks in layout.hooks.values() for hook in hooks]

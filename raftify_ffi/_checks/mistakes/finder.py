@@ -38,7 +38,8 @@ class MistakeFinder(MistakeChecks):
         """Looks in the newest version for nondeterministic calls, queries that write, and handlers that never run."""
         newest = interfaces[max(interfaces)]
         self.findings.add(find_calls(newest))
-        self.findings.add(find_query_writes(newest))
+        if not newest.is_datastore:  # there such a write raises
+            self.findings.add(find_query_writes(newest))
         self.findings.add(find_suspended_handlers(newest))
         release_sources()
 

@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from itertools import zip_longest
 from typing import NamedTuple
 
-from ..._replicated.digest.passes import ClassDigests
 from ..._replicated.machine.machine import Machine
 from ..._replicated.snapshot.rows import Pacer
 from .state_hashes import HashedSlice
@@ -30,7 +29,7 @@ class HashComparison:
         self._machine = machine
         self._slices = deque(slices)
         #: Not the machine's, because the leader may run a pass at the same time.
-        self._digests = ClassDigests()
+        self._digests = machine.new_digests()
 
     @property
     def next_index(self) -> int | None:

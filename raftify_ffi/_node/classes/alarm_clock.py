@@ -150,9 +150,8 @@ class AlarmClock:
         self._unreported.requested.discard(names)
 
         try:
-            await self._caller.propose(
-                internal_call(machine, names, Timed.pass_time, term, now, machine.index), DEFAULT
-            )
+            report = internal_call(machine, names, Timed.pass_time, term, now, machine.index)
+            machine.check_time_report(await self._caller.propose(report, DEFAULT))
         except ApplyError as error:
             # A call that was overtaken by a new version or library format was not applied, and is retried.
             if error.committed:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..._model.config import Config
 from ..._replicated.api.classes import Replicated
-from ..._replicated.api.nodes import Machine
+from ..._replicated.api.nodes import Machine, new_machine
 from ..driver import StoreDriver
 from ..services import NodeAccess
 from .class_caller import ClassCaller
@@ -15,7 +15,7 @@ class ClassDriver(StoreDriver):
     store: Machine
 
     def __init__(self, original: Replicated) -> None:
-        super().__init__(original, Machine(original))
+        super().__init__(original, new_machine(original))
 
     def new_caller(self, node_id: int, config: Config) -> ClassCaller:
         return ClassCaller(node_id, config, self._original, self.store)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 from ..._apply.faults import LocalFault
@@ -37,6 +38,7 @@ class ClassHost(MachineHost):
         self._size = machine.size
         self._reports = reports
         self._last_index = last_index
+        self._batches = 0
         self.finder = self.mistake_checks = MistakeFinder(self._report_finding)
         if checks is not None:
             self.code_checks = checks.code
@@ -65,6 +67,15 @@ class ClassHost(MachineHost):
     def report_query_error(self, error: Exception) -> None:
         if self._node.applier is not None:
             self._node.applier.tracebacks.report("a query", error)
+
+    def report_command_error(self, error: BaseException) -> None:
+        if self._node.applier is not None:
+            self._node.applier.tracebacks.report("a command", error, "Its changes were undone")
+
+    def note_running_batch(self) -> None:
+        self._batches += 1
+        with suppress(RaftError):  # the node has stopped
+            self._native.report_prepare_taken(self._batches)
 
     def refresh_quota(self) -> None:
         quota = self._node.status().quota

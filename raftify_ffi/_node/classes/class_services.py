@@ -59,6 +59,7 @@ class ClassServices(StoreServices):
         node, machine = self._node, self._machine
         last_index = max(status.held_index, status.snapshot_index)
         host = ClassHost(node, native, machine, self._checks, self._reports, last_index)
+        host.max_proposal_size = self._config.max_proposal_size
 
         if self._checks is not None:
             self._checks.begin(status.held_index, status.snapshot_index, host.finder.findings)

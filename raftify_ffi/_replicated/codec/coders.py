@@ -22,7 +22,7 @@ from .compare import is_model_class
 from .model_fields import model_fields
 from .records import class_of
 from .stored import constructor, struct_like
-from .type_info import ModelType, annotation_of, bare, constraints, has_models, rebuilt, type_info, with_json
+from .type_info import ModelType, annotation_of, bare, constraints, needs_stand_ins, rebuilt, type_info, with_json
 from .type_text import typed_dict
 
 Encode = Callable[[Any], bytes]
@@ -60,7 +60,7 @@ def decoder(annotation: Any, info: seen.Type | None = None, *, strict: bool = Tr
     and a valid list of the unset ones.
     """
     info = type_info(annotation) if info is None else info
-    if not has_models(info):
+    if not needs_stand_ins(info):
         return msgpack.Decoder(with_json(annotation), strict=strict).decode
 
     stand_in, build = _Planner(is_call).plan(info)
@@ -89,7 +89,7 @@ class _Planner:
         self._is_call = is_call
 
     def plan(self, info: seen.Type) -> _Plan:
-        if not has_models(info):
+        if not needs_stand_ins(info):
             return _Plan(annotation_of(info), None)
 
         info = bare(info)

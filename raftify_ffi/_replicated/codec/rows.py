@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -63,17 +64,18 @@ class _ZonedDecoder:
 
     def __init__(self, kind: Kind) -> None:
         self._kind = kind
-        self._decoder: StoredDecoder | None = None
 
     def convert(self, plain: Any) -> Any:
         if not (self._kind.hooks or self._kind.models):
             with suppress(msgspec.ValidationError):  # an int beyond 64 bits is stored as text
                 return msgspec.convert(plain, self._kind.annotation)
 
-        if self._decoder is None:
-            encode_field = Codec(self._kind._replace(hidden=())).encode
-            self._decoder = StoredDecoder(self._kind.annotation, encode_field, keep_ints=False, fills_structs=True)
-        return self._decoder.convert(plain)
+        return self.stored.convert(plain)
+
+    @cached_property
+    def stored(self) -> StoredDecoder:
+        encode_field = Codec(self._kind._replace(hidden=())).encode
+        return StoredDecoder(self._kind.annotation, encode_field, keep_ints=False, fills_structs=True)
 
 
 def row_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
@@ -93,6 +95,17 @@ def row_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
             if plain is None:
                 raise
         return zoned.convert(plain)
+
+    return decode
+
+
+def unconstrained_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
+    """Returns a slower decoder for complete rows, which checks no constraints."""
+    zoned = _ZonedDecoder(kind)
+
+    def decode(data: bytes) -> Any:
+        plain = _decode_untyped(where, data) if kind.times else None
+        return zoned.stored.decode(data) if plain is None else zoned.stored.convert(plain)
 
     return decode
 

@@ -29,6 +29,12 @@ _CONSTRAINT_NAMES: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "m
 #: The attributes in which a type holds other types, apart from the fields of a record.
 _SINGLE_TYPES: Final = ("type", "item_type", "key_type", "value_type")
 _TYPE_TUPLES: Final = ("types", "item_types")
+#: The key in `Meta.extra` that makes `Any` mean `Json` within a type (`any_as_json.py`).
+ANY_IS_JSON: Final = "raftify_any_is_json"
+
+
+class JsonFromAny(seen.CustomType):
+    """`Json` where a record's class says `Any`, which msgspec's own decoder of that class would not check."""
 
 
 class ModelType(seen.DataclassType):
@@ -59,6 +65,15 @@ def all_types(info: seen.Type) -> Iterator[Any]:
         pending += [getattr(one, name) for name in _SINGLE_TYPES if hasattr(one, name)]
         pending += [inner for name in _TYPE_TUPLES for inner in getattr(one, name, ())]
         pending += [field.type for field in getattr(one, "fields", ())]
+
+
+def needs_stand_ins(info: seen.Type) -> bool:
+    """Whether the type has records that msgspec cannot decode and validate as their own classes."""
+    types = list(all_types(info))
+    if any(isinstance(one, ModelType) for one in types):
+        return True
+    has_any = any(isinstance(one, JsonFromAny) for one in types)
+    return has_any and any(hasattr(one, "fields") for one in types)
 
 
 def has_models(info: seen.Type) -> bool:
@@ -110,7 +125,10 @@ class _ModelExpansion:
     def info_of(self, annotation: Any) -> seen.Type:
         info = self._expanded(seen.type_info(self._with_placeholders(with_json(annotation))))
         for one in all_types(info):
-            self._expand_within(one)
+            _convert_within(one, self._expanded)
+        for one in all_types(info):
+            if isinstance(one, seen.Metadata) and ANY_IS_JSON in (one.extra or ()):
+                _replace_any(one)
         return info
 
     def _with_placeholders(self, annotation: Any) -> Any:
@@ -124,16 +142,6 @@ class _ModelExpansion:
         if _is_generic_record(annotation):
             return annotation  # its `type_info` would name the placeholder
         return with_arguments(annotation, self._with_placeholders)
-
-    def _expand_within(self, info: Any) -> None:
-        for name in _SINGLE_TYPES:
-            if hasattr(info, name):
-                setattr(info, name, self._expanded(getattr(info, name)))
-        for name in _TYPE_TUPLES:
-            if hasattr(info, name):
-                setattr(info, name, tuple(map(self._expanded, getattr(info, name))))
-        for field in getattr(info, "fields", ()):
-            field.type = self._expanded(field.type)
 
     def _expanded(self, info: seen.Type) -> seen.Type:
         if isinstance(info, seen.CustomType) and is_model(info.cls):
@@ -162,6 +170,25 @@ class _ModelExpansion:
             fields.append(seen.Field(field.name, field.name, info, is_required, field.default, field.factory))
         model.fields = tuple(fields)
         return model
+
+
+def _convert_within(info: Any, convert: Callable[[seen.Type], seen.Type]) -> None:
+    """Replaces the types directly within a type."""
+    for name in _SINGLE_TYPES:
+        if hasattr(info, name):
+            setattr(info, name, convert(getattr(info, name)))
+    for name in _TYPE_TUPLES:
+        if hasattr(info, name):
+            setattr(info, name, tuple(map(convert, getattr(info, name))))
+    for field in getattr(info, "fields", ()):
+        field.type = convert(field.type)
+
+
+def _replace_any(info: seen.Type) -> None:
+    for one in all_types(info):
+        if isinstance(one, seen.DictType) and isinstance(one.key_type, seen.AnyType):
+            one.key_type = seen.StrType()
+        _convert_within(one, lambda inner: JsonFromAny(Json) if isinstance(inner, seen.AnyType) else inner)
 
 
 def _is_generic_record(annotation: Any) -> bool:

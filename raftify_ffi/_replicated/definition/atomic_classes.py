@@ -70,7 +70,7 @@ def check_atomic_fields(cls: type[Any], layout: Layout) -> None:
         )
 
     for name, part in layout.parts.items():
-        if not _is_alarms(part):
+        if not is_alarms(part):
             raise TypeError(
                 f"{kind}.{name} is a part, which an atomic class cannot have; move the fields of {part.cls.__name__} "
                 f"into {kind}, store them as the rows of a Table, or remove atomic="
@@ -80,7 +80,7 @@ def check_atomic_fields(cls: type[Any], layout: Layout) -> None:
         if name not in layout.tables and not field.fixed:
             raise TypeError(
                 f"{kind}.{name} is mutable, but the fields of an atomic class must be tables or immutable values; "
-                f"{_advice_for(field)}"
+                f"{advice_for_mutable(field)}"
             )
 
 
@@ -91,14 +91,14 @@ def derives_from_kit(layout: Layout) -> bool:
 
 def has_parts(layout: Layout) -> bool:
     """The alarms of `Timed` do not count."""
-    return not all(map(_is_alarms, layout.parts.values()))
+    return not all(map(is_alarms, layout.parts.values()))
 
 
-def _is_alarms(part: Part) -> bool:
+def is_alarms(part: Part) -> bool:
     return part.key is None and bool(vars(part.cls).get("_JOINS_TRANSACTIONS"))
 
 
-def _advice_for(field: Kind) -> str:
+def advice_for_mutable(field: Kind) -> str:
     """Describes the outermost collection, or else the innermost record that is mutable."""
     types = list(types_within(field.info))
     for info, path, _ in types:

@@ -22,13 +22,15 @@ from ..codec.coders import decoder
 from ..codec.compare import is_immutable
 from ..codec.generics import filled, home_of, open_parameters, types_given
 from ..codec.hints import enclosing_names, field_hints, method_hints
+from ..codec.records import FieldWrapper
 from ..codec.since import Since
 from ..codec.table_types import TableBacked
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
 from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
-from .atomic_classes import check_atomic_fields, first_atomic_version, takes_atomic_keyword
+from .atomic_classes import first_atomic_version, takes_atomic_keyword
+from .class_rules import ClassRules
 from .direct_calls import wrap_methods
 from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
@@ -101,7 +103,7 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
         _check_bound(cls)
         given = {} if method.home is None else types_given(cls).get(method.home, {})
         hints = method_hints(method.function, method.home or cls, cls.__raftify__.names)
-        hints = {name: filled(one, given) for name, one in hints.items()}
+        hints = {name: cls.__raftify_rules__.method_type(filled(one, given)) for name, one in hints.items()}
         if attribute == ALARM_HANDLER and _marks_alarm_handler(cls):  # a marker must not require annotations
             hints = dict.fromkeys(inspect.signature(method.function).parameters, str) | {"return": type(None)} | hints
         frees_space = isinstance(method, Command) and method.frees_space
@@ -155,7 +157,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 isinstance(origin := typing.get_origin(annotation) or annotation, type)
                 and TableBackedMapping in origin.__mro__
             ):
-                tables[field] = TableType(where, annotation)
+                tables[field] = cls.__raftify_rules__.table_type(where, annotation)
                 annotation = tables[field].as_dict
                 if field in added:
                     added[field] = added[field]._replace(default=tables[field].new)
@@ -202,8 +204,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables, initial, changes, hooks,
         _marks_alarm_handler(cls), atomic_since,
     )  # fmt: skip
-    if atomic_since is not None:
-        check_atomic_fields(cls, layout)
+    cls.__raftify_rules__.check_layout(cls, layout)
     return layout
 
 
@@ -229,6 +230,8 @@ def _marks_alarm_handler(cls: type[Any]) -> bool:
 def _class_defaults(cls: type[Any], names: list[str]) -> dict[str, Any]:
     """Returns the immutable values that the class body gives these fields."""
     values = {name: inspect.getattr_static(cls, name, dataclasses.MISSING) for name in names}
+    if cls.__raftify_rules__.is_datastore:  # a node may have wrapped the field of a base class
+        values = {name: value.replaced if isinstance(value, FieldWrapper) else value for name, value in values.items()}
     return {name: value for name, value in values.items() if is_immutable(value)}
 
 
@@ -260,6 +263,11 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
         return None
     if not issubclass(annotation, Replicated):
         return None
+    if annotation.__raftify_rules__.is_datastore:
+        raise TypeError(
+            f"{where}: {annotation.__name__} is a datastore, so it cannot be a part; move its fields and commands into "
+            "the enclosing class"
+        )
     layout, kind = layout_of(annotation), annotation.__name__
     declared = annotation.__raftify__
     if declared.version != 1 or declared.before is not None or declared.activate is not None:
@@ -292,16 +300,16 @@ def declared_fields_only(cls: type[T]) -> type[T]:
     whether or not this process has inspected `SharedState`.
     """
     if cls.__setattr__ is object.__setattr__:
-        cls.__setattr__ = _set_declared  # type: ignore[method-assign]
+        cls.__setattr__ = set_declared  # type: ignore[method-assign]
     return cls
 
 
 def reports_assignments(cls: Any) -> bool:
     """Returns whether assigning to an attribute calls `RUNNING.on_access`."""
-    return cls.__setattr__ is _set_declared
+    return cls.__setattr__ is set_declared
 
 
-def _set_declared(part: Any, name: str, value: Any) -> None:
+def set_declared(part: Any, name: str, value: Any) -> None:
     """Sets an attribute of a part. Rejects undeclared attributes, because snapshots would omit them and nodes would
     diverge after a restart.
     """
@@ -336,6 +344,8 @@ def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
     since = set(layout.since.values())
     marks = {mark for part in parts for mark in part.since.values()} | set(layout.marks)
     older = {} if before is None else dict(versions_of(before))
+    if cls.__raftify_rules__.is_datastore:  # its markers add no versions
+        return older | {version: Interface(cls, name, version, layout)}
 
     # Raising a `changed=` may remove the only marker of a version.
     changes = [marked[0] for one in (layout, *parts) for marked in one.changes.values() if marked]
@@ -404,6 +414,7 @@ class Replicated:
     """
 
     __raftify__: ClassVar[Declared]
+    __raftify_rules__: ClassVar[ClassRules] = ClassRules()
 
     def __init_subclass__(
         cls,
@@ -529,6 +540,16 @@ def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
             f"class {kind}(before={before!r}): before must be the previous version's class, a subclass of Replicated"
         )
     old = before.__raftify__
+    if cls.__raftify_rules__.is_datastore and old.version + 1 != version:
+        raise TypeError(
+            f"class {kind}(version={version}, before={before.__name__}): {before.__name__} has version {old.version}; "
+            f"write version={old.version + 1}"
+        )
+    if before.__raftify_rules__.is_datastore and not cls.__raftify_rules__.is_datastore:
+        raise TypeError(
+            f"class {kind}(before={before.__name__}): a datastore cannot become a deterministic class; derive {kind} "
+            "from Datastore"
+        )
     if old.version >= version:
         raise TypeError(_wrong_before(cls, version, before))
     if old.name != name:

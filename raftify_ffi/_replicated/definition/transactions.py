@@ -50,7 +50,7 @@ class Transactions:
         RUNNING.changes = changes = Changes(where, state, state.__dict__.copy(), limit or COMMAND_LIMIT)
         try:
             result = method(state, argument)
-            self._commit(state, changes)
+            self.commit(state, changes)
         except BaseException:
             _undo(state, changes)
             raise
@@ -61,13 +61,14 @@ class Transactions:
     def run_between(self, state: Any, function: Callable[[], None]) -> None:
         """Commits the running transaction, calls a function that runs its own, and begins another one."""
         changes = RUNNING.changes
-        self._commit(state, changes)
+        self.commit(state, changes)
         try:
             outside_transaction(function)
         finally:
             changes.begin_again(state.__dict__.copy())
 
-    def _commit(self, state: Any, changes: Changes) -> None:
+    def commit(self, state: Any, changes: Changes) -> None:
+        """Checks the assigned fields, and stores the changed rows. After an exception, the caller must undo."""
         if changes.is_too_large:
             raise changes.too_large_error()
 

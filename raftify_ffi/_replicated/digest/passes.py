@@ -44,6 +44,10 @@ class ClassDigests:
             self._walk.close()
         self._walk, self._last_slice = None, DigestSlice(b"")
 
+    def new_walk(self, interface: Interface, state: Any) -> StateWalk:
+        # In every library format, objects hold the fields of the newest one.
+        return StateWalk(interface.in_format(NEWEST_FORMAT), state)
+
     async def digest(self, interface: Interface, state: Any, cursor: bytes) -> StateDigest:
         """Hashes the next slice. Commands must wait until this returns."""
         if cursor.startswith(FINER_PREFIX):
@@ -54,8 +58,7 @@ class ClassDigests:
         # The walk is only put back after a complete slice, so that an exception ends this node's pass.
         walk, self._walk = self._walk, None
         if not cursor:
-            # In every library format, objects hold the fields of the newest one.
-            walk, self._chain, self._is_sorting = StateWalk(interface.in_format(NEWEST_FORMAT), state), b"", False
+            walk, self._chain, self._is_sorting = self.new_walk(interface, state), b"", False
         elif walk is None:
             return StateDigest(None)
         self._last_slice = DigestSlice(cursor)

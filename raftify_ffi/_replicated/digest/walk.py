@@ -103,9 +103,8 @@ class StateWalk:
             if parent:
                 part_fields[interface.parts[parent].cls].add(name.rpartition(".")[2])
         hidden = [one for field in interface.fields.values() for one in field.own.hidden]
-        self._values = Canonicalizer(part_fields, hidden)
-        #: How to fetch each field, by its label. The fields of a dict of parts are covered by that dict.
-        self._fields: dict[str, Fetch] = {}
+        # The fields of a dict of parts are covered by that dict.
+        fields: dict[str, Fetch] = {}
         fetchers: dict[str, Fetch] = {"": lambda: state}
         for name, parent in sorted(interface.places()):
             if parent in fetchers:
@@ -113,7 +112,12 @@ class StateWalk:
                 if name in interface.parts and interface.parts[name].key is None:
                     fetchers[name] = fetch
                 else:
-                    self._fields[f"{interface.name}.{name}"] = fetch
+                    fields[f"{interface.name}.{name}"] = fetch
+        self._begin(Canonicalizer(part_fields, hidden), fields)
+
+    def _begin(self, canonicalizer: Canonicalizer, fields: dict[str, Fetch]) -> None:
+        """`fields` says how to fetch each field, by its label."""
+        self._values, self._fields = canonicalizer, fields
         values = (fetch() for fetch in self._fields.values())
         self._expected_entries = 1 + sum(
             len(one) for one in values if isinstance(one, (dict, TableBacked, *SEQUENCES, *SETS))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .checkpoints import ReplayChecks
 from .code_checks import CodeChecks
 from .mistake_checks import MistakeChecks
@@ -13,6 +14,7 @@ class MachineHost:
     code_checks = CodeChecks()
     replay_checks = ReplayChecks()
     mistake_checks = MistakeChecks()
+    max_proposal_size = DEFAULT_MAX_PROPOSAL_BYTES
 
     def repair_index(self) -> int:
         """Returns the `repair_index` of the state's id (`state_id.py`). Any thread may call it."""
@@ -31,6 +33,12 @@ class MachineHost:
 
     def report_query_error(self, error: Exception) -> None:
         """Called with the exception from a query of the node's own application. Any thread may call it."""
+
+    def report_command_error(self, error: BaseException) -> None:
+        """Called on the leader with the exception that has rejected a datastore's command."""
+
+    def note_running_batch(self) -> None:
+        """Called before a datastore runs a batch, which may block the event loop (S42, choice of leader)."""
 
     def refresh_quota(self) -> None:
         """Passes the cluster's current quota to `StateSize.set_limit`."""

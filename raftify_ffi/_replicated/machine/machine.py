@@ -54,7 +54,7 @@ from .dispatch import Dispatcher
 from .host import MachineHost
 from .inactive_fields import Drafts, guard_fields
 from .mistake_checks import RowChecks
-from .out_of_memory import raise_out_of_memory
+from .out_of_memory import explain_held_rows, raise_out_of_memory
 from .queries import answer_query
 from .row_defaults import row_defaults, use_row_defaults
 from .unfilled_fields import UnfilledFields, unfilled_fields
@@ -90,7 +90,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.interface = self.interfaces[max(self.interfaces)]
         check_marks(self.interface)
         try:
-            self.bootstrap = Bootstrap() if is_blank else Bootstrap.of(state, self.interface)
+            self.bootstrap = Bootstrap() if is_blank else self._offer(state)
             timed = {version: timed_parts(one) for version, one in self.declared.items()}
         except TypeError as error:
             raise InvalidConfig(f"store: {error}", field="store", value=state) from None
@@ -126,8 +126,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.activation = Activation(self, self._moment)
         self.digests = self.quota = self
         self.watched = Watched(lambda: self.interface, self._moment)
-        self._digests = ClassDigests()
-        self.size = StateSize(lambda: self.state, lambda: self._moment.index)
+        self._digests = self.new_digests()
+        self.size = StateSize(self._measured_state, lambda: self._moment.index)
         self.limits = Limits(self.size.accounts, self.size, lambda *change: self.node_host.note_prefix_quota(*change))
         self.use_plan(AMPLE_PLAN)
 
@@ -135,6 +135,16 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.query_routes = Recent()
         #: Caches the recently called methods of parts, whether they were called on this node or through the log.
         self.part_methods = Recent()
+
+    def _offer(self, state: Replicated) -> Bootstrap:
+        return Bootstrap.of(state, self.interface)
+
+    def _measured_state(self) -> Replicated:
+        return self.state
+
+    def new_digests(self) -> ClassDigests:
+        """Returns an object that hashes this machine's state, one pass at a time."""
+        return ClassDigests()
 
     @property
     def index(self) -> int:
@@ -167,7 +177,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def blank_copy(self) -> Machine:
         """Returns a machine of the same class that has no state, and repeats no warnings."""
         kind: Any = type(self._own)
-        copy = Machine(kind.__new__(kind), is_blank=True)
+        copy = type(self)(kind.__new__(kind), is_blank=True)
         copy._warned = self._warned
         return copy
 
@@ -175,6 +185,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def alarmed(self) -> asyncio.Event:
         """Set when the state's alarms need to be checked."""
         return self._moment._alarmed
+
+    def check_time_report(self, result: bytes) -> None:
+        """Raises `ApplyError` if the result of a time report says that a handler has failed. Here the report raises."""
 
     def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod:
         """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
@@ -356,6 +369,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if isinstance(error, MemoryError) and has_memory():
             own_signature = signature.signature if isinstance(signature, PartMethod) else signature
             raise_out_of_memory(error, own_signature, arguments, self.interface.format, self.work.plan)
+        if isinstance(error, MemoryError) and self.interface.is_atomic:
+            explain_held_rows(error, signature.where)
 
     def _raise_format(self, format: int) -> None:
         if format > self._moment._format and self.has_begun:
@@ -530,13 +545,12 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if reading.head is not None:
             self.node_host.code_checks.check_state(reading.interface, reading.head)
         self._replace_state(reading)
+        self._finish_install()
+
+    def _finish_install(self) -> None:
         self.node_host.code_checks.record_restore()
         if obstacle := self.facts.obstacles.get(self.interface.version + 1):
             self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
         for problem in self.bootstrap.problems:
             self.warn_once(problem, f"{problem}. A new cluster would be rejected for this")
         self.bootstrap.finish()
-
-
-def machine_of(store: object) -> Machine | None:
-    return Machine(store) if isinstance(store, Replicated) else None

@@ -160,6 +160,7 @@ class NextState:
         read_back = ReadBack(new, "strict" if strict else "lenient", {}, keeps_zones=keeps_zones)
         try:
             await self._slices.run(check_fields(read_back, fields, state))
+            new.cls.__raftify_rules__.check_migrated(state)
         except TypeError as error:
             raise stays_active(old, error) from None
 

@@ -60,6 +60,18 @@ def _is_from_larger_leader(signature: Signature, arguments: bytes | memoryview |
     return contents_of(memoryview(arguments), max_memory=limit, has_sets=takes_sets(signature)).memory > limit
 
 
+def explain_held_rows(error: MemoryError, where: str) -> None:
+    """Adds the usual cause to the fault of a node that has run out of memory in a command of an atomic class."""
+    if isinstance(error, ArgumentsOutOfMemory):
+        return
+    traceback.clear_frames(error.__traceback__)  # they hold the rows
+    error.args = (
+        f"the node has run out of memory in {where}. A command of an atomic class keeps every row that it uses decoded, "
+        "which can take 30 times its stored size. Give the node more memory until it has applied this command; "
+        "afterwards page through the table with several calls, or convert the class to a Datastore",
+    )
+
+
 def _is_raised_in_library(error: BaseException) -> bool:
     """Returns False for the application's code, which includes a `__post_init__` that the library has called."""
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]

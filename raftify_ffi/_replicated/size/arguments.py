@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from msgspec import inspect as seen
 from ..._capacity.object_sizes import CONTAINER_BYTES, FORMATS, FORMATS_WITH_SETS
 from ..._util.models import UNSET_KEY
 from ..codec.additions import steps_to_fields
+from ..codec.annotations import Kind
 from ..codec.records import class_of
 from ..codec.type_info import ModelType, all_types, bare, repeats
 from ..definition.signature import Signature
@@ -67,6 +69,13 @@ def takes_sets(signature: Signature) -> bool:
 def decoding_memory(signature: Signature, arguments: bytes | msgspec.Raw, has_sets: bool) -> int:
     """Returns the most memory that a node uses while it decodes and checks these well-formed arguments."""
     return _Reader(bytes(arguments), has_sets).read(_layout_of(signature))
+
+
+def value_meter(kind: Kind) -> Callable[[bytes], int]:
+    """Returns a function like `decoding_memory`, for one value of this type."""
+    layout = _Layout()
+    _add_type(layout, kind.info)
+    return lambda data: _Reader(data, kind.sets).read(layout)
 
 
 def _has_records(info: seen.Type) -> bool:

@@ -33,7 +33,9 @@ from .chunks import ROW, Job, capture, chunks_of, row
 from .loader import Filling
 from .read_back import ReadBack
 
-_MAGIC: Final = "raftify"
+MAGIC: Final = "raftify"
+#: The key that marks the head of a datastore's state, which `datastore/snapshots.py` reads.
+DATASTORE_KEY: Final = "datastore"
 #: The keys that the head of a state always has.
 _REQUIRED_HEAD_KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
 
@@ -54,7 +56,7 @@ def head(interface: Interface, index: int, now: float, versions: Versions, gaps:
         facts["enums"] = enums
     if gaps:
         facts["index_gaps"] = gaps
-    return row(msgpack.encode([_MAGIC, interface.format, facts]))
+    return row(msgpack.encode([MAGIC, interface.format, facts]))
 
 
 def head_of(state: bytes) -> dict[str, Any]:
@@ -62,7 +64,7 @@ def head_of(state: bytes) -> dict[str, Any]:
     bytes are not a state, and `FormatTooNew` for a state from a later release.
     """
     read = msgpack.decode(state[5 : 5 + int.from_bytes(state[1:5], "big")])
-    if not (isinstance(read, list) and len(read) >= 2 and read[0] == _MAGIC and isinstance(read[1], int)):
+    if not (isinstance(read, list) and len(read) >= 2 and read[0] == MAGIC and isinstance(read[1], int)):
         raise ValueError("the data does not start with a state header")
     if read[1] > NEWEST_FORMAT:
         raise FormatTooNew(
@@ -247,6 +249,11 @@ class Reading:
                     "backup needs a release that still has them"
                 )
             self.interface = interfaces_for_state(self._interfaces, theirs)[version]
+        if theirs.get(DATASTORE_KEY):
+            raise WrongDirectory(
+                f"version {version} of {name} is a datastore in this cluster, but {self.interface.cls.__name__} is not; "
+                "derive it from Datastore, or use another log_dir"
+            )
         self.interface = self.interface.in_format(theirs["format"])
         mine, theirs = self.interface.described(), read_description(theirs, self.interface)
         recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)

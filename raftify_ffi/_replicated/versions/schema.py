@@ -71,6 +71,9 @@ class Schema(msgspec.Struct):
 
 
 def schema_of(interface: Interface) -> Schema:
+    if interface.is_datastore:  # its state records its types, and its commands are free to change
+        return Schema(interface.name, {}, {}, atomic=True)
+
     schema = msgspec.convert(interface.described(), type=Schema)
     schema.enums = enums_of(interface)
     schema.parts = list(interface.parts)

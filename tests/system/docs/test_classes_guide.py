@@ -42,3 +42,10 @@ async def test_a_command_of_the_bank_changes_two_parts(
         await run_block("calls of parts", raft=raft, Accounts=accounts.Accounts, Bank=bank.Bank)
         assert await raft.at("branches", "rome").call(accounts.Accounts.total) == 29
     assert capsys.readouterr().out == "1\n"
+
+
+async def test_the_datastore_stores_the_user_that_it_returns(tmp_path: Path) -> None:
+    desk = module_of(tmp_path / "desk.py", BLOCKS["save desk.py"])
+    async with one_node(tmp_path, desk.Desk()) as raft:
+        user = await raft.call(desk.Desk.sign_up, "ann@example.com")
+        assert await raft.read(lambda state: (dict(state.users), state.signups)) == ({user.id: user}, 1)

@@ -74,6 +74,8 @@ class _Hasher:
         self._oldest = application.oldest
 
     def bodies(self) -> dict[str, Body]:
+        if self._interface.is_datastore:  # only its migration runs on every node
+            return dict(self._activations()) if self._interface.cls.__raftify__.before else {}
         return dict([*self._commands(), *self._activations(), *self._defaults()])
 
     def _inspect(self, name: str, compute: Callable[[], _T], fallback: _F) -> _T | _F:

@@ -1,0 +1,36 @@
+"""Reads `Any`, and a bare `dict` or `list`, as `Json`. Only datastores do that."""
+
+from __future__ import annotations
+
+import typing
+from typing import Annotated, Any
+
+import msgspec
+
+from .annotations import analyze_type
+from .json_type import Json
+from .model_fields import with_arguments
+from .type_info import ANY_IS_JSON
+
+
+def with_any_as_json(annotation: Any) -> Any:
+    """The fields of a record cannot be replaced, so a type that needs this gets a marker for `type_info`."""
+    replaced = _replaced(annotation)
+    try:
+        analyze_type(replaced)
+    except TypeError:
+        return Annotated[replaced, msgspec.Meta(extra={ANY_IS_JSON: True})]
+    return replaced
+
+
+def _replaced(annotation: Any) -> Any:
+    origin, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    if annotation is Any:
+        return Json
+    if origin is list and not arguments:
+        return list[Json]
+    if origin is dict and not arguments:
+        return dict[str, Json]
+    if origin is dict and arguments[0] is Any:
+        return dict[str, _replaced(arguments[-1])]  # type: ignore[misc]
+    return with_arguments(annotation, _replaced)

@@ -1,0 +1,13 @@
+"""Datastores: classes whose commands only the leader runs, and whose log has the changed rows (S54, datastores).
+
+- `base.py`: `Datastore`, and the rules for its definition. `row_type.py`: how it encodes rows and fields.
+- `batch.py`: runs the commands of a batch on the leader. `changes.py`: what one of them has changed. `quota.py`: whether
+  that fits.
+- `entries.py`: the format of a log entry. `display.py`: its summary.
+- `contents.py`: the stored state, to which every node applies the entries.
+- `schema.py`: the types that the state records. `snapshots.py` and `digests.py`: writing, reading and hashing the state.
+- `binding.py`: lets the application's object read that state, and rejects writes outside of commands.
+- `machine.py`: the store that joins these parts.
+
+Applying, snapshots, digests and sizes use only `Contents`, and never the application's class.
+"""

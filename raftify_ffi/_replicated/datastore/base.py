@@ -1,0 +1,130 @@
+"""`Datastore`, and the rules for the definition of one. Clients load this, so it imports no machine."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from ..._errors import InvalidArgument
+from ..codec.any_as_json import with_any_as_json
+from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone
+from ..definition.atomic_classes import advice_for_mutable, derives_from_kit, is_alarms
+from ..definition.class_rules import ClassRules
+from ..definition.layout import Layout
+from ..definition.replicated import Replicated, layout_of, set_declared
+from ..formats import DATASTORE_FORMAT
+from .row_type import RowType, field_types
+
+
+class _DatastoreRules(ClassRules):
+    is_datastore = True
+    table_type = RowType
+
+    def method_type(self, annotation: Any) -> Any:
+        return with_any_as_json(annotation)
+
+    def check_layout(self, cls: type[Any], layout: Layout) -> None:
+        _check_fields(cls.__name__, layout)
+        _check_markers(cls.__name__, cls.__raftify__.version, layout)
+
+    def check_migrated(self, state: Any) -> None:
+        for name, declared in field_types(type(state).__name__, layout_of(type(state))).items():
+            declared.encode(vars(state)[name])
+
+
+def _check_fields(kind: str, layout: Layout) -> None:
+    if derives_from_kit(layout):
+        raise TypeError(f"{kind} is a datastore, so it cannot derive from a class of the kit; remove that base class")
+
+    for name, part in layout.parts.items():
+        if name != "alarms" or not is_alarms(part):
+            raise TypeError(
+                f"{kind}.{name} is a part, which a datastore cannot have; move the fields of {part.cls.__name__} into "
+                f"{kind}, or store them as the rows of a Table"
+            )
+
+    for name, field in layout.fields.items():
+        if name not in layout.tables and not field.fixed:
+            raise TypeError(
+                f"{kind}.{name} is mutable, but the fields of a datastore must be tables or immutable values; "
+                f"{advice_for_mutable(field)}"
+            )
+
+
+def _check_markers(kind: str, version: int, layout: Layout) -> None:
+    if layout.hooks:
+        hook, *_ = next(iter(layout.hooks.values()))
+        raise TypeError(
+            f"{kind}.{hook.__name__} has @on_activation, which a datastore cannot have; make it a command and call it "
+            "once, or move its code to the method `upgrade` of a class with `before=`"
+        )
+
+    marks = layout.marks | {since: f"{kind}.{name}" for name, since in layout.since.items()}
+    if (newest := max(marks, default=0)) > version:
+        raise TypeError(
+            f"{marks[newest]} is marked with version {newest}, but a datastore needs no markers; remove it. To change "
+            f"the stored types, keep the old class and write `class {kind}(…, version={version + 1}, before=…)`"
+        )
+
+
+def read_only_error(where: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"{where} can only be changed by a command, because anything else would change it on this node only; move the "
+        "change to a method with @command, and call that with `await raft.call(…)`"
+    )
+
+
+def _check_writable(state: Any, name: str) -> None:
+    moment = state.__dict__[RESERVED_ATTRIBUTE]
+    if moment is not RUNNING.moment and type(moment) is not MomentAlone:
+        raise read_only_error(f"{type(state).__name__}.{name}")
+
+
+class Datastore(Replicated, atomic=True):
+    """The base class for replicated data whose commands are ordinary Python.
+
+    Only the leader runs a command, and the log has its changed rows and its result. So a command may read the clock,
+    create random ids and call any library. It takes effect once, but may run more than once, for example after a
+    failover. Keep side effects, such as sending mail, outside of it.
+
+    Fields are tables, which start empty, or immutable values. Each command is a transaction: a row that it changes in
+    place is stored, and an exception rejects the call and changes nothing. Only a command can write.
+
+    Example:
+        ```python
+        class Desk(Datastore):
+            users: Table[str, User]
+            signups: int = 0
+
+            @command
+            def sign_up(self, email: str) -> User:
+                user = User(id=secrets.token_hex(8), joined=datetime.now(timezone.utc), email=email)
+                self.users[user.id] = user
+                self.signups += 1
+                return user
+        ```
+    """
+
+    __raftify_rules__ = _DatastoreRules()
+    __raftify_format__ = DATASTORE_FORMAT
+
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        if keywords.get("atomic"):  # a converted class may have kept `atomic=Since(2)`
+            keywords["atomic"] = True
+        super().__init_subclass__(**keywords)
+
+    if not TYPE_CHECKING:  # hidden because type checkers would accept any arguments and attributes
+
+        def __new__(cls, *arguments, **named):
+            self = super().__new__(cls)
+            for layout in cls.__raftify__.layouts[:1]:
+                self.__dict__.update({name: table.new() for name, table in layout.tables.items()})
+                self.__dict__.update({name: part.cls() for name, part in layout.parts.items()})
+            return self
+
+        def __setattr__(self, name, value):
+            _check_writable(self, name)
+            set_declared(self, name, value)
+
+        def __delattr__(self, name):
+            _check_writable(self, name)
+            super().__delattr__(name)

@@ -1,0 +1,208 @@
+"""Lets the application's object show a datastore's `Contents`, and converts between the two.
+
+The object's tables share their rows with the contents. Only the thread that runs a command has the state's context in
+`RUNNING.moment`, and every other write raises.
+"""
+
+from __future__ import annotations
+
+import copy
+import inspect
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from ..._ffi.durations import Duration
+from ..codec.additions import Default, fill
+from ..codec.records import FieldWrapper
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
+from ..definition.layout import Layout
+from ..table.byte_table import ByteTable
+from ..table.field import TableType, pieces
+from ..table.typed import Table
+from ..timed import Alarms, checked_alarm_name
+from .base import read_only_error
+from .contents import Contents, copied_alarms
+from .entries import AlarmChange, CancelAlarm, SetAlarm, SetEarlyAlarm
+from .row_type import RowType, field_types
+
+ALARMS: Final = "alarms"
+_MISSING: Final[Any] = object()
+
+
+class Binding:
+    """Keeps the attributes of one object up to date."""
+
+    def __init__(self, state: Any, layout: Layout, contents: Contents) -> None:
+        self.contents = contents
+        self.field_types = field_types(type(state).__name__, layout)
+        #: The name of each command in the log, by its function.
+        self.command_names = {signature.function: name for name, signature in layout.commands.items()}
+        self._state = state
+        self._layout = layout
+        self._moment: Moment = vars(state)[RESERVED_ATTRIBUTE]
+
+        attributes = {name: self._shown(name, data) for name, data in contents.fields.items()}
+        for name, declared in layout.tables.items():
+            attributes[name] = _GuardedTable(contents.tables[name], declared, self._moment)
+        if ALARMS in layout.parts:
+            attributes[ALARMS] = _GuardedAlarms(f"{type(state).__name__}.{ALARMS}", contents.alarms)
+        vars(state).update(attributes)
+
+    def show_fields(self, fields: dict[str, bytes]) -> None:
+        """Called when an entry has changed fields that are not tables."""
+        attributes = self._state.__dict__
+        for name, data in fields.items():
+            attributes[name] = self._shown(name, data)
+
+    def _shown(self, name: str, data: bytes) -> Any:
+        """Postpones decoding a value if that runs the application's code, or fails."""
+        declared = self.field_types[name]
+        if not declared.row.hooks:
+            with suppress(Exception):  # such as a time zone that this machine lacks
+                return declared.decode(data)
+
+        cls = type(self._state)
+        if not isinstance(vars(cls).get(name), _DecodingField):
+            setattr(cls, name, _DecodingField(name, inspect.getattr_static(cls, name, _MISSING)))
+        return _EncodedValue(declared, data)
+
+    def release(self) -> None:
+        """Gives the object ordinary copies of the contents, which a migration may change."""
+        attributes = {name: self.field_types[name].decode(data) for name, data in self.contents.fields.items()}
+        for name in self._layout.tables:
+            attributes[name] = copy.copy(vars(self._state)[name])
+        if ALARMS in self._layout.parts:
+            attributes[ALARMS] = copied_alarms(self.contents.alarms, self._moment)
+        vars(self._state).update(attributes)
+
+
+def fill_contents(
+    contents: Contents, state: Any, layout: Layout, row_defaults: dict[str, list[Default]]
+) -> Iterator[None]:
+    """Copies the fields of an ordinary object into new contents, in steps. Raises `TypeError` for an invalid value.
+
+    `row_defaults` has the fields that the older rows of each table lack. A datastore's rows have all of theirs.
+    """
+    attributes = vars(state)
+    for name, declared in field_types(type(state).__name__, layout).items():
+        contents.set_field(name, declared.encode(attributes[name]))
+
+    for name, table_type in layout.tables.items():
+        table = table_type.convert(attributes[name])
+        if not (defaults := row_defaults.get(name)):
+            contents.tables[name] = copy.copy(table._data)
+            continue
+        for piece in pieces(table.steps()):
+            contents.tables[name].extend((key, bytes(fill(row, defaults))) for key, row in piece.items())
+            yield
+
+    if ALARMS in layout.parts:
+        contents.alarms = copied_alarms(attributes[ALARMS], contents.alarms.raft)
+
+
+# ---- tables and alarms -----------------------------------------------------------------------------------------------
+
+
+class _GuardedTable(Table[Any, Any]):
+    __slots__ = ("_moment",)
+
+    def __init__(self, rows: ByteTable, declared: TableType, moment: Moment) -> None:
+        self._data, self.declared, self._moment = rows, declared, moment
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        if RUNNING.moment is not self._moment:
+            raise read_only_error(self._type.where)
+        RUNNING.changes.write(self, self._key(key), value)
+
+    def __delitem__(self, key: Any) -> None:
+        if RUNNING.moment is not self._moment:
+            raise read_only_error(self._type.where)
+        super().__delitem__(key)
+
+    def clear(self) -> None:
+        if RUNNING.moment is not self._moment:
+            raise read_only_error(self._type.where)
+        super().clear()
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        """A copy is an ordinary table."""
+        return Table, (), self.__getstate__()
+
+    def __repr__(self) -> str:
+        return f"<Table with {len(self):,} entries>"
+
+
+class _GuardedAlarms:
+    """Stands in for `Alarms`. It adds each change to the running command, and only applying its entry makes it."""
+
+    __slots__ = ("_alarms", "_where")
+
+    #: What the alarm clock and applications may read.
+    _READABLE: Final = frozenset(("fresh", "next", "passed", "shortest", "term", "times", "told"))
+
+    def __init__(self, where: str, alarms: Alarms) -> None:
+        self._where = where
+        self._alarms = alarms
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in self._READABLE:
+            raise AttributeError(f"the alarms of a datastore have no attribute {name!r}")
+        return getattr(self._alarms, name)
+
+    def set(self, name: str, seconds: Duration) -> None:
+        self._add(SetAlarm(checked_alarm_name(name), self._seconds(name, seconds)))
+
+    def set_early(self, name: str, seconds: Duration) -> None:
+        self._add(SetEarlyAlarm(checked_alarm_name(name), self._seconds(name, seconds)))
+
+    def cancel(self, name: str) -> None:
+        self._add(CancelAlarm(checked_alarm_name(name)))
+
+    def _seconds(self, name: str, duration: Duration) -> float:
+        self._alarms._reject_nan(name, duration)
+        return self._alarms._seconds(duration)
+
+    def _add(self, change: AlarmChange) -> None:
+        if RUNNING.moment is not self._alarms.raft:
+            raise read_only_error(self._where)
+        RUNNING.changes.alarms.append(change)
+
+    def __repr__(self) -> str:
+        return f"<Alarms passed={self._alarms.passed} fresh={self._alarms.fresh} times={self._alarms.times}>"
+
+
+# ---- fields that are decoded on first use ----------------------------------------------------------------------------
+
+
+class _EncodedValue:
+    __slots__ = ("_data", "_declared", "_value")
+
+    def __init__(self, declared: RowType, data: bytes) -> None:
+        self._declared, self._data, self._value = declared, data, _MISSING
+
+    def value(self) -> Any:
+        if self._value is _MISSING:
+            self._value = self._declared.decode(self._data)
+        return self._value
+
+    def __repr__(self) -> str:
+        return repr(self.value())
+
+
+class _DecodingField(FieldWrapper):
+    def __init__(self, name: str, replaced: Any) -> None:
+        self._name = name
+        self.replaced = replaced.replaced if isinstance(replaced, _DecodingField) else replaced
+
+    def __get__(self, state: Any, cls: type[Any] | None = None) -> Any:
+        value = self.replaced if state is None else vars(state).get(self._name, self.replaced)
+        if value is _MISSING:
+            raise AttributeError(self._name)
+        return value.value() if type(value) is _EncodedValue else value
+
+    def __set__(self, state: Any, value: Any) -> None:
+        vars(state)[self._name] = value
+
+    def __delete__(self, state: Any) -> None:
+        del vars(state)[self._name]

@@ -1,0 +1,162 @@
+"""What one command of a datastore has changed on the leader, and the limits of its size."""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Callable
+from typing import Any, Final
+
+from ..._errors import Refused
+from ..codec.compare import identical
+from ..definition.layout import Layout
+from ..size.arguments import MAX_RECORD_EXPANSION, value_meter
+from ..table.changes import Changes, RowLimit, _TableChanges
+from ..table.field import TableBackedMapping, TableType
+from .entries import AlarmChange, TableChange
+from .row_type import RowType
+
+#: The memory for holding a row, besides its object and two copies of its bytes.
+_HELD_ROW_BYTES: Final = 300
+#: Measuring a row takes longer than decoding it. So one row is measured for each this many bytes.
+_SAMPLE_INTERVAL_BYTES: Final = 4096
+#: The memory for each stored byte, until a row of its table has been measured.
+_ASSUMED_EXPANSION: Final = 8.0
+#: A table counts for less than this many times the bytes that its rows take in an entry.
+_MAX_TABLE_OVERHEAD: Final = 3
+
+_PAGING_ADVICE: Final = (
+    "page through the table with several calls, each of which handles a limited number of rows and returns the next key"
+)
+
+
+def entry_too_large(where: str, limit: int) -> Refused:
+    return Refused(
+        f"{where} was undone, because its changes and its result exceed max_proposal_size ({limit:,} bytes); "
+        f"{_PAGING_ADVICE}",
+        code="raftify.too_large",
+        data={"limit": limit},
+    )
+
+
+class CommandChanges(Changes):
+    """Limits the memory of the decoded rows. Unlike the limit of an atomic class, it may depend on the node."""
+
+    def __init__(self, where: str, state: Any, max_memory: int) -> None:
+        super().__init__(where, state, state.__dict__.copy(), RowLimit(math.inf, max_memory))
+        self.alarms: list[AlarmChange] = []
+        #: The bytes that the tables and fields have gained, once they have been collected.
+        self.growth = 0.0
+
+        #: The size of each table before its first use, by its id.
+        self._sizes: dict[int, float] = {}
+        self._expansions: dict[TableType, float] = {}
+        # Even at the worst expansion, the rows before the first sample take only a part of the memory.
+        self._bytes_until_sample = max_memory // (8 * MAX_RECORD_EXPANSION)
+        self._last_value: object = self
+
+    # ---- memory ------------------------------------------------------------------------------------------------------
+
+    def _add(self, table: TableBackedMapping[Any, Any]) -> _TableChanges:
+        self._sizes[id(table)] = table._data.size
+        return super()._add(table)
+
+    def write(self, table: TableBackedMapping[Any, Any], key: bytes, value: Any) -> None:
+        super().write(table, key, value)
+        if table._data.size - self._sizes[id(table)] > self._limit.size:
+            self.is_too_large = True
+            raise self.too_large_error()
+
+    def _hold_mutable(self, changes: _TableChanges, key: bytes, value: Any, unchanged: bytes, size: int) -> None:
+        super()._hold_mutable(changes, key, value, unchanged, self._memory_of(changes, value, unchanged, size))
+
+    def _hold_immutable(self, changes: _TableChanges, key: bytes, value: Any, unchanged: bytes, size: int) -> None:
+        if self._immutable_bytes < self._limit.size / 4:
+            super()._hold_immutable(changes, key, value, unchanged, self._memory_of(changes, value, unchanged, size))
+
+    def _memory_of(self, changes: _TableChanges, value: Any, data: bytes, size: int) -> int:
+        overhead = _HELD_ROW_BYTES + 2 * size
+        if value is self._last_value:  # one object is assigned to many keys
+            return overhead
+        self._last_value = value
+
+        self._bytes_until_sample -= size
+        if self._bytes_until_sample < 0:
+            self._bytes_until_sample = _SAMPLE_INTERVAL_BYTES
+            self._expansions[changes.declared] = _meter_of(changes.declared)(data) / size
+        return overhead + int(size * self._expansions.get(changes.declared, _ASSUMED_EXPANSION))
+
+    def too_large_error(self) -> Refused:
+        limit = self._limit.size
+        return Refused(
+            f"{self.where} was undone, because the rows that it uses need more than {limit:,} bytes of the leader's "
+            f"memory; {_PAGING_ADVICE}",
+            code="raftify.too_large",
+            data={"limit": limit},
+        )
+
+    def release_rows(self) -> None:
+        """Frees the decoded rows, which an undo does not need."""
+        self._last_value = None
+        for changes in self._tables.values():
+            changes.held.clear()
+
+    # ---- the end of the command --------------------------------------------------------------------------------------
+
+    def commit(self, attributes: dict[str, Any]) -> None:
+        try:
+            super().commit(attributes)
+        except TypeError:
+            self._release_unchanged_rows()  # a row that breaks a tighter constraint can still be read
+            super().commit(attributes)
+
+    def _release_unchanged_rows(self) -> None:
+        for changes in self._tables.values():
+            for key, (value, unchanged, _) in list(changes.held.items()):
+                if identical(value, changes.declared.decode(unchanged)):
+                    self._release(changes, key)
+
+    def changed_tables(self, layout: Layout, max_entry_bytes: int) -> list[TableChange]:
+        found = []
+        attributes = self.state.__dict__
+        for name in layout.tables:
+            old, table = self.fields[name], attributes[name]
+            changes = self._tables.get(id(old))
+            if table is old and changes is None:
+                continue
+            self.growth += table._data.size - self._sizes.get(id(old), old._data.size)
+
+            if table is old and changes is not None and changes.cleared is None:
+                if rows := _changed_rows(changes):
+                    found.append(TableChange(name, False, rows))
+            elif table._data.size > _MAX_TABLE_OVERHEAD * max_entry_bytes:
+                raise entry_too_large(self.where, max_entry_bytes)
+            else:
+                found.append(TableChange(name, True, dict(table._data.scan())))
+        return found
+
+    def changed_fields(self, types: dict[str, RowType], stored: dict[str, bytes]) -> dict[str, bytes]:
+        """`stored` has the encoded fields from before this command."""
+        attributes = self.state.__dict__
+        found = {}
+        for name, declared in types.items():
+            if attributes[name] is not self.fields[name]:
+                found[name] = declared.encode(attributes[name])
+                self.growth += len(found[name]) - len(stored[name])
+        return found
+
+
+@functools.lru_cache(maxsize=256)
+def _meter_of(declared: TableType) -> Callable[[bytes], int]:
+    return value_meter(declared._value)
+
+
+def _changed_rows(changes: _TableChanges) -> dict[bytes, bytes | None]:
+    """Also forgets the rows that were only read, so that the undo skips them."""
+    rows, previous = {}, {}
+    for key, before in changes.previous.items():
+        row = changes.rows.get(key)
+        if row != before:
+            rows[key], previous[key] = row, before
+    changes.previous = previous
+    return rows

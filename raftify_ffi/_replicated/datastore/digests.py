@@ -1,0 +1,65 @@
+"""Hashes the state of a datastore, for comparison with the other nodes (S25, state digests)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from ..codec.table_types import TableBacked
+from ..codec.type_text import type_of
+from ..definition.interface import Interface
+from ..digest.passes import ClassDigests
+from ..digest.values import Canonicalizer
+from ..digest.walk import Fetch, StateWalk
+from ..table.byte_table import ByteTable
+from ..table.keys import key_codec
+from .contents import Contents
+from .schema import Field, type_text
+
+_ALARM_FIELDS: Final = ("fresh", "passed", "shortest", "term", "times", "told")
+
+
+class ContentsDigests(ClassDigests):
+    """Hashes the contents instead of the application's object. There are none before a class is converted."""
+
+    def __init__(self, get_contents: Callable[[], Contents | None]) -> None:
+        super().__init__()
+        self._get_contents = get_contents
+
+    def new_walk(self, interface: Interface, state: Any) -> StateWalk:
+        contents = self._get_contents()
+        return super().new_walk(interface, state) if contents is None else _ContentsWalk(interface.name, contents)
+
+
+class _ContentsWalk(StateWalk):
+    def __init__(self, name: str, contents: Contents) -> None:
+        fields: dict[str, Fetch] = {f"the schema of {name}": lambda: contents.encoded_schema}
+        for field in contents.schema.fields:
+            if field.is_table:
+                fields[f"{name}.{field.name}"] = _LabelledTable(contents.tables[field.name], field).fetch
+            else:
+                fields[f"{name}.{field.name}"] = partial(contents.fields.get, field.name)
+        for attribute in _ALARM_FIELDS:
+            fields[f"{name}.alarms.{attribute}"] = partial(getattr, contents.alarms, attribute)
+        self._begin(Canonicalizer({}), fields)
+
+
+class _LabelledTable(TableBacked):
+    """Names a row that differs by its decoded key."""
+
+    def __init__(self, rows: ByteTable, field: Field) -> None:
+        self._rows = rows
+        self._decode_key = key_codec(type_of(type_text(field.type[0].items[0]))).decode
+
+    def fetch(self) -> _LabelledTable:
+        return self
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        return self._rows.scan(start)
+
+    def label(self, key: bytes) -> str:
+        return f"[{self._decode_key(key)!r}]"

@@ -1,0 +1,242 @@
+"""The types that a datastore's state records (docs/internals/objects-format.md, "Datastores").
+
+A schema has no constraints, commands, or names of classes, so a release can change those freely.
+"""
+
+from __future__ import annotations
+
+import enum
+import functools
+import json
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+from msgspec import NODEFAULT, msgpack
+from msgspec import inspect as seen
+from msgspec.structs import replace
+
+from ..codec.annotations import analyze_type
+from ..codec.any_as_json import with_any_as_json
+from ..codec.defaults import is_constant_factory
+from ..codec.json_type import JsonType
+from ..codec.lossless import is_lossless
+from ..codec.rows import RowEncoder
+from ..codec.type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, annotation_of, bare
+from ..context import without_node
+from ..definition.layout import Layout
+
+TABLE: Final = "Table"
+_RECORD: Final = "record"
+_VALUES: Final = "values"
+_VARIABLE_TUPLE: Final = "tuple..."
+
+
+class Member(msgspec.Struct, omit_defaults=True):
+    """One member of a union. Any other type is a union with one member."""
+
+    kind: str
+    #: The types within a container or a table.
+    items: list[list[Member]] = []
+    #: For an enum or a `Literal`: its values, and the names that any of them have had.
+    values: list[Any] = []
+    names: dict[str, Any] = {}
+    #: For a record. They are sorted by name, unless it is encoded as an array.
+    fields: list[Field] = []
+    tag: tuple[str, Any] | None = None
+    is_array: bool = False
+    is_model: bool = False
+
+
+class Field(msgspec.Struct, omit_defaults=True):
+    """A field of the class or of a record."""
+
+    name: str
+    type: list[Member]
+    #: Its first constant default, encoded.
+    default: bytes | None = None
+    #: Whether a `TypedDict` may lack it.
+    is_optional: bool = False
+
+    @property
+    def is_table(self) -> bool:
+        return self.type[0].kind == TABLE
+
+
+class Schema(msgspec.Struct):
+    fields: list[Field]
+
+
+encode_schema: Final = msgpack.Encoder().encode
+decode_schema: Final = msgpack.Decoder(Schema).decode
+
+
+# ---- describing a class ----------------------------------------------------------------------------------------------
+
+
+@functools.lru_cache(maxsize=256)
+def schema_of(layout: Layout, *, has_defaults: bool = True) -> Schema:
+    """A default may differ between processes, as `datetime.now()` does. So only the leader records defaults."""
+    describer = _Describer(has_defaults)
+    fields = []
+    for name, kind in sorted(layout.fields.items()):
+        members = describer.members(kind.info)
+        if name in layout.tables:
+            fields.append(Field(name, [Member(TABLE, members[0].items)]))
+        else:
+            default = layout.marked[name].default() if name in layout.marked else layout.initial.get(name, NODEFAULT)
+            fields.append(Field(name, members, describer.encoded(kind.info, default)))
+    return Schema(fields)
+
+
+class _Describer:
+    def __init__(self, has_defaults: bool) -> None:
+        self._has_defaults = has_defaults
+
+    def members(self, info: seen.Type) -> list[Member]:
+        found, choices = [], Member(_VALUES)
+        for one in _flattened(info):
+            if isinstance(one, seen.EnumType):
+                members: dict[str, enum.Enum] = dict(one.cls.__members__)
+                choices.values += [member.value for member in members.values()]
+                choices.names |= {name: members[name].value for name in sorted(members)}
+            elif isinstance(one, seen.LiteralType):
+                choices.values += [value for value in one.values if value is not None]
+                found += [Member("None")] if None in one.values else []
+            else:
+                found.append(self._member(one))
+
+        if choices.values:
+            by_text = {json.dumps(value): value for value in choices.values}
+            found.append(replace(choices, values=[by_text[text] for text in sorted(by_text)]))
+        by_order = {(one.kind, one.is_array, json.dumps(one.tag)): one for one in found}
+        return [by_order[order] for order in sorted(by_order)]
+
+    def _member(self, info: Any) -> Member:
+        if type(info) in SCALAR_NAMES:
+            return Member(SCALAR_NAMES[type(info)])
+        if type(info) in COLLECTION_TYPES:
+            return Member(COLLECTION_TYPES[type(info)].__name__, [self.members(info.item_type)])
+        if isinstance(info, seen.VarTupleType):
+            return Member(_VARIABLE_TUPLE, [self.members(info.item_type)])
+        if isinstance(info, seen.TupleType):
+            return Member("tuple", [self.members(item) for item in info.item_types])
+        if isinstance(info, seen.DictType):
+            return Member("dict", [self.members(info.key_type), self.members(info.value_type)])
+        if isinstance(info.cls, JsonType):
+            return Member("Json")
+        return self._record(info)
+
+    def _record(self, info: Any) -> Member:
+        is_array = isinstance(info, seen.NamedTupleType) or getattr(info, "array_like", False)
+        tag = None if getattr(info, "tag", None) is None else (info.tag_field, info.tag)
+
+        fields = []
+        for one in info.fields:
+            default = one.default_factory() if is_constant_factory(one.default_factory) else one.default
+            is_optional = isinstance(info, seen.TypedDictType) and not one.required
+            fields.append(Field(one.encode_name, self.members(one.type), self.encoded(one.type, default), is_optional))
+        if not is_array:
+            fields.sort(key=lambda one: one.name)
+        return Member(_RECORD, fields=fields, tag=tag, is_array=is_array, is_model=isinstance(info, ModelType))
+
+    def encoded(self, info: seen.Type, default: Any) -> bytes | None:
+        """Returns None if there is no default, or if it is not a value of the type."""
+        if default is NODEFAULT or not self._has_defaults:
+            return None
+        if is_lossless(info, default):
+            return msgpack.encode(default)
+        try:
+            encode = RowEncoder(analyze_type(with_any_as_json(annotation_of(info)))).encode
+            return bytes(without_node(encode, default))
+        except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+            return None
+
+
+def _flattened(info: seen.Type) -> list[seen.Type]:
+    info = bare(info)
+    return [member for one in info.types for member in _flattened(one)] if isinstance(info, seen.UnionType) else [info]
+
+
+def type_text(members: list[Member]) -> str:
+    """Returns a type as text, for messages. `codec.type_text.type_of` can parse that of a table's key."""
+    return " | ".join(map(_member_text, members))
+
+
+def _member_text(member: Member) -> str:
+    if member.kind == _VALUES:
+        return " | ".join(map(json.dumps, member.values))
+    if member.kind == _RECORD:
+        tag = [] if member.tag is None else [f"{member.tag[0]}={json.dumps(member.tag[1])}"]
+        inner = ", ".join(tag + [f"{one.name}{'?' * one.is_optional}: {type_text(one.type)}" for one in member.fields])
+        return f"({inner})" if member.is_array else f"{'model ' * member.is_model}{{{inner}}}"
+
+    inner = ", ".join(map(type_text, member.items))
+    if member.kind == _VARIABLE_TUPLE:
+        return f"tuple[{inner}, ...]"
+    return f"{member.kind}[{inner}]" if inner else member.kind
+
+
+# ---- comparing schemas -----------------------------------------------------------------------------------------------
+
+
+def differences(place: str, recorded: list[Field], own: list[Field]) -> Iterator[str]:
+    """Describes each way in which a release's types differ from the recorded ones. Defaults do not count."""
+    old_fields, new_fields = ({one.name: one for one in fields} for fields in (recorded, own))
+    for name in sorted(old_fields.keys() | new_fields.keys()):
+        old, new, where = old_fields.get(name), new_fields.get(name), f"{place}.{name}"
+        if old is None:
+            yield f"{where} was added"
+        elif new is None:
+            yield f"{where} was removed"
+        elif old.is_optional != new.is_optional:
+            yield f"{where} has become {'optional' if new.is_optional else 'required'}"
+        else:
+            yield from _type_differences(where, old.type, new.type)
+
+
+def _type_differences(where: str, recorded: list[Member], own: list[Member]) -> Iterator[str]:
+    if list(map(_outline, recorded)) != list(map(_outline, own)):
+        yield f"{where} was {type_text(recorded)}, but is now {type_text(own)}"
+        return
+
+    for old, new in zip(recorded, own):
+        if old.kind == TABLE and old.items[0] != new.items[0]:
+            yield f"the key of {where} was {type_text(old.items[0])}, but is now {type_text(new.items[0])}"
+            continue
+        for old_item, new_item in zip(old.items, new.items):
+            yield from _type_differences(f"{where}[…]", old_item, new_item)
+        yield from differences(where, old.fields, new.fields)
+        for name, value in new.names.items():
+            if (first := old.names.get(name, value)) != value:
+                yield f"the enum member {name} in {where} has changed its value from {first!r} to {value!r}"
+
+
+def _outline(member: Member) -> tuple[Any, ...]:
+    """Returns what two types must have in common for the types within them to correspond."""
+    order = [one.name for one in member.fields] if member.is_array else None
+    return member.kind, len(member.items), member.values, member.tag, member.is_model, order
+
+
+def extended(recorded: Schema, own: Schema) -> Schema:
+    """Adds the defaults and the names of enum members that only `own` has. The two must have no `differences`."""
+    return Schema(_extended_fields(recorded.fields, own.fields))
+
+
+def _extended_fields(recorded: list[Field], own: list[Field]) -> list[Field]:
+    return [
+        replace(old, type=_extended_type(old.type, new.type), default=old.default or new.default)
+        for old, new in zip(recorded, own, strict=True)
+    ]
+
+
+def _extended_type(recorded: list[Member], own: list[Member]) -> list[Member]:
+    return [
+        replace(
+            old,
+            items=list(map(_extended_type, old.items, new.items)),
+            fields=_extended_fields(old.fields, new.fields),
+            names=dict(sorted((new.names | old.names).items())),
+        )
+        for old, new in zip(recorded, own, strict=True)
+    ]

@@ -1,0 +1,28 @@
+"""The points at which a datastore's definition is read differently from that of other classes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ..table.field import TableType
+from .atomic_classes import check_atomic_fields
+from .layout import Layout
+
+
+class ClassRules:
+    """The rules for deterministic classes. `datastore/base.py` has the others."""
+
+    is_datastore = False
+    table_type = TableType
+
+    def method_type(self, annotation: Any) -> Any:
+        """Returns the type to use for an argument or a result."""
+        return annotation
+
+    def check_layout(self, cls: type[Any], layout: Layout) -> None:
+        """Raises `TypeError` if the class cannot have these fields or markers."""
+        if layout.atomic_since is not None:
+            check_atomic_fields(cls, layout)
+
+    def check_migrated(self, state: Any) -> None:
+        """Raises `TypeError` if the result of a migration cannot be stored, although a snapshot could hold it."""

@@ -1,0 +1,69 @@
+"""A datastore whose commands use random ids and the clock. The program's arguments come from `harness.script`."""
+
+import json
+import sys
+import time
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from uuid import UUID, uuid4
+
+from raftify_ffi import Config, Datastore, Refused, Table, Timed, command, query, run
+
+
+@dataclass
+class Ticket:
+    id: UUID
+    changed: datetime
+    number: int
+    notes: list[str]
+
+
+class Tracker(Datastore, Timed):
+    tickets: Table[str, Ticket]
+    #: What the handler of each alarm has drawn.
+    reminders: Table[str, list[UUID]]
+    writes: int = 0
+
+    @command
+    def open(self, key: str, note: str) -> Ticket:
+        self.writes += 1
+        if key in self.tickets:
+            raise Refused(f"{key} exists", code="exists")
+        self.tickets[key] = Ticket(uuid4(), datetime.now(timezone.utc), self.raft.index, [note])
+        return self.tickets[key]
+
+    @command
+    def annotate(self, key: str) -> Ticket:
+        self.writes += 1
+        ticket = self.tickets[key]  # raftify: ignore[exception]
+        ticket.notes.append(uuid4().hex)
+        ticket.changed = datetime.now(timezone.utc)
+        return ticket
+
+    @command
+    def close(self, key: str) -> Ticket | None:
+        self.writes += 1
+        return self.tickets.pop(key, None)
+
+    @command
+    def remind(self, name: str, seconds: float) -> None:
+        self.writes += 1
+        self.alarms.set(name, seconds)
+
+    def on_alarm(self, name: str) -> None:
+        self.reminders.setdefault(name, []).append(uuid4())
+
+    @command
+    def dawdle(self, seconds: float) -> None:
+        print("dawdling", flush=True)
+        time.sleep(seconds)
+        self.writes += 1
+
+    @query
+    def contents(self) -> tuple[dict[str, Ticket], dict[str, list[UUID]], int]:
+        return dict(self.tickets), dict(self.reminders), self.writes
+
+
+if __name__ == "__main__":
+    peers = {int(node_id): addr for node_id, addr in json.loads(sys.argv[2]).items()}
+    run(Tracker(), nodes=peers, node_id=int(sys.argv[1]), config=Config.from_dict(json.loads(sys.argv[3])))

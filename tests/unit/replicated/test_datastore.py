@@ -1,0 +1,612 @@
+"""A datastore's leader turns each command into an entry or a rejection, and every node applies the same bytes."""
+
+import copy
+import signal
+import sys
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
+from typing import Annotated, Any
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
+import pytest
+from msgspec import msgpack
+from pydantic import BaseModel
+
+from raftify_ffi import (
+    ApplyError,
+    Datastore,
+    InvalidArgument,
+    QuotaExceeded,
+    Refused,
+    Replicated,
+    Since,
+    Table,
+    Timed,
+    command,
+    on_activation,
+    query,
+)
+from raftify_ffi._apply.faults import is_node_fault
+from raftify_ffi._apply.offline import restore_snapshot
+from raftify_ffi._capacity.admission import WorkShare
+from raftify_ffi._capacity.plan import MemoryPlan
+from raftify_ffi._model.prepare import FULL, WAIT
+from raftify_ffi._replicated.datastore import batch
+from raftify_ffi._replicated.datastore.display import changes_of
+from raftify_ffi._replicated.datastore.entries import ENTRY_PREFIX
+from raftify_ffi._replicated.datastore.machine import new_machine
+from raftify_ffi.testing._states import snapshot_of
+from support.replicated.datastores import Pair, digest_of
+
+PARIS = datetime(2027, 3, 27, 12, tzinfo=ZoneInfo("Europe/Paris"))
+#: What the application's code has done in this process.
+calls: list[str] = []
+
+
+@pytest.fixture(autouse=True)
+def whole_batches(monkeypatch):
+    monkeypatch.setattr(batch, "MAX_BATCH_SECONDS", 3600)
+    calls.clear()
+
+
+@dataclass
+class User:
+    id: UUID
+    joined: datetime
+    tags: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Limits:
+    most: int = 5
+
+    def __post_init__(self):
+        calls.append("Limits")
+
+
+class Taken(Refused):
+    pass
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        sys.exit(1)
+
+
+class Desk(Datastore, Timed):
+    users: Table[str, User]
+    notes: Table[str, str]
+    drafts: Table[str, str]
+    signups: int = 0
+    limits: Limits = Limits()
+
+    @command
+    def sign_up(self, name: str, joined: datetime | None = None) -> User:
+        if name in self.users:
+            raise Taken(f"{name} is taken", code="taken")
+        self.users[name] = User(uuid4(), joined or datetime.now(timezone.utc))
+        self.signups += 1
+        return self.users[name]
+
+    @command
+    def tag(self, name: str, tag: str) -> int:
+        self.users[name].tags.append(tag)
+        return self.count()
+
+    @command
+    def note(self, key: str, text: str | None) -> int:
+        if text is None:
+            del self.notes[key]
+        else:
+            self.notes[key] = text
+        return self.raft.index
+
+    @command
+    def fill(self, rows: int, size: int) -> None:
+        for number in range(rows):
+            self.notes[str(number)] = "x" * size
+
+    @command
+    def reorganize(self, how: str) -> None:
+        if how == "swap":
+            self.notes, self.drafts = self.drafts, self.notes
+        elif how == "clear":
+            self.notes.clear()
+            self.notes["first"] = "again"
+        else:
+            self.drafts = {"only": how}
+
+    @command
+    def limit(self, most: int) -> None:
+        self.limits = Limits(most)
+
+    @command
+    def fail(self, how: str) -> None:
+        self.sign_up("victim")
+        self.notes.clear()
+        self.alarms.set("never", 1)
+        if how == "signal":
+            signal.raise_signal(signal.SIGUSR1)
+        errors = [KeyError(), MemoryError(), SystemExit(1), OSError(28, "full"), KeyboardInterrupt(), Unprintable()]
+        raise {type(error).__name__: error for error in [*errors, QuotaExceeded("mine")]}[how]
+
+    @command
+    def remind(self, name: str, seconds: float | None) -> None:
+        if seconds is None:
+            self.alarms.cancel(name)
+        else:
+            self.alarms.set(name, seconds)
+
+    def on_alarm(self, name: str) -> None:
+        self.notes[name] = uuid4().hex * (100 if name.startswith("long") else 1)
+        if name == "bad":
+            raise ValueError("no")
+        if name == "a":
+            self.alarms.cancel("b")
+
+    @query
+    def count(self) -> int:
+        return len(self.users)
+
+
+# ---- commands --------------------------------------------------------------------------------------------------------
+
+
+async def test_every_node_stores_what_the_leader_has_computed():
+    pair = Pair(Desk)
+    user = pair.call(Desk.sign_up, "ann")
+    assert pair.call(Desk.tag, "ann", "new") == 1
+
+    assert pair.state.users["ann"] == User(user.id, user.joined, ["new"])
+    assert pair.state.signups == 1
+    await pair.assert_equal()
+
+
+async def test_a_batch_sees_its_own_changes_and_leaves_no_trace():
+    pair = Pair(Desk)
+    pair.call(Desk.note, "kept", "text")
+    before = await digest_of(pair.leader), pair.leader.state_size(), pair.leader.index
+    steps = [(Desk.sign_up, "ann"), (Desk.sign_up, "ann"), (Desk.tag, "ann", "x"), (Desk.reorganize, "swap")]
+
+    first, second, *rest = pair.prepare(*(pair.encode(*step) for step in steps))
+
+    assert "ann is taken" in second.text
+    assert (await digest_of(pair.leader), pair.leader.state_size(), pair.leader.index) == before
+    assert (pair.leader.state.signups, dict(pair.leader.state.notes)) == (0, {"kept": "text"})
+    for entry in (first, *rest):
+        pair.apply(entry)
+    assert (pair.state.users["ann"].tags, dict(pair.state.drafts)) == (["x"], {"kept": "text"})
+    await pair.assert_equal()
+
+
+async def test_tables_can_be_cleared_replaced_and_swapped_within_one_batch():
+    pair = Pair(Desk)
+    pair.call(Desk.fill, 3, 1)
+    steps = [(Desk.reorganize, "new"), (Desk.reorganize, "swap"), (Desk.note, "b", "2"), (Desk.reorganize, "swap")]
+    steps += [(Desk.reorganize, "clear"), (Desk.note, "c", "3"), (Desk.note, "first", None)]
+
+    pair.commit(*(pair.encode(*step) for step in steps))
+
+    assert (dict(pair.state.notes), dict(pair.state.drafts)) == ({"c": "3"}, {"only": "new", "b": "2"})
+    await pair.assert_equal()
+
+
+def test_a_command_without_changes_is_logged_without_the_rows_that_it_has_read():
+    pair = Pair(Desk)
+    pair.call(Desk.note, "a", "same")
+    index = pair.call(Desk.note, "a", "same")
+
+    assert msgpack.decode(pair.log[-1].removeprefix(ENTRY_PREFIX)) == ["note", msgpack.encode(index), [], {}, [], None]
+
+
+def test_the_index_rises_with_each_accepted_command_and_after_a_restore():
+    pair = Pair(Desk)
+    note = pair.encode(Desk.note, "a", "b")
+    indexes = [msgpack.decode(result) for result in pair.commit(note, note) + pair.commit(note)]
+    assert indexes == sorted(set(indexes))
+
+    pair.leader.reached(10**15)
+    assert pair.call(Desk.note, "a", "b") > 10**15
+
+
+def test_the_rest_of_a_slow_batch_waits(monkeypatch):
+    monkeypatch.setattr(batch, "MAX_BATCH_SECONDS", -1)
+    pair = Pair(Desk)
+    assert pair.prepare(*[pair.encode(Desk.note, "a", "b")] * 3)[1:] == [WAIT, WAIT]
+
+
+def test_a_follower_runs_no_code_of_the_application_until_it_is_read():
+    pair = Pair(Desk)
+    (entry,) = pair.prepare(pair.encode(Desk.limit, 9))
+    calls.clear()
+
+    pair.apply(entry)
+    assert calls == []
+    assert (pair.state.limits.most, Desk.limits, Desk().limits) == (9, Limits(), Limits())
+
+    class Subclass(Desk):
+        pass
+
+    assert Pair(Subclass).state.limits == Limits()
+
+
+def test_rows_keep_their_named_zones():
+    class Calendar(Datastore):
+        days: Table[str, datetime]
+        last: datetime = PARIS
+
+        def __init__(self):
+            self.days["initial"] = PARIS
+
+        @command
+        def add(self) -> None:
+            self.days["added"] = self.last
+
+    pair = Pair(Calendar)
+    pair.call(Calendar.add)
+    assert [day.tzinfo for day in (*pair.state.days.values(), pair.state.last)] == [PARIS.tzinfo] * 3
+
+
+def test_an_entry_is_shown_with_its_command_and_the_tables_that_it_changes():
+    pair = Pair(Desk)
+    pair.call(Desk.sign_up, "ann")
+    assert changes_of(pair.log[-1]) == "sign_up (users: 1 row; signups)"
+
+
+# ---- rejections ------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", ["KeyError", "MemoryError", "SystemExit", "OSError", "Unprintable", "QuotaExceeded"])
+async def test_any_exception_rejects_the_command_and_changes_nothing(kind):
+    pair = Pair(Desk)
+    pair.call(Desk.note, "kept", "text")
+
+    with pytest.raises(ApplyError) as raised:
+        pair.call(Desk.fail, kind)
+
+    assert raised.value.type_name == kind
+    assert (len(pair.log), pair.leader.state.signups) == (2, 0)
+    await pair.assert_equal()
+
+
+def test_a_refusal_keeps_its_subclass():
+    pair = Pair(Desk)
+    pair.call(Desk.sign_up, "ann")
+    with pytest.raises(Taken) as raised:
+        pair.call(Desk.sign_up, "ann")
+    assert raised.value.code == "taken"
+
+
+@pytest.mark.parametrize(("how", "error"), [("KeyboardInterrupt", KeyboardInterrupt), ("signal", TimeoutError)])
+async def test_an_interruption_undoes_the_batch_and_reaches_the_node(how, error):
+    def handler(number, frame):
+        raise TimeoutError
+
+    pair = Pair(Desk)
+    previous = signal.signal(signal.SIGUSR1, handler)
+    try:
+        with pytest.raises(error):
+            pair.prepare(pair.encode(Desk.sign_up, "ann"), pair.encode(Desk.fail, how))
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    await pair.assert_equal()
+
+
+def test_a_call_that_no_leader_has_run_is_rejected():
+    pair = Pair(Desk)
+    with pytest.raises(Refused) as raised:
+        pair.apply(pair.encode(Desk.sign_up, "ann"))
+    assert (raised.value.code, len(pair.leader.state.users)) == ("raftify.not_prepared", 0)
+
+
+@pytest.mark.parametrize("call", [b"", b"\x94", b"junk", ENTRY_PREFIX + msgpack.encode(["x", b"", [], {}, []])])
+def test_a_proposal_that_is_no_call_is_rejected(call):
+    (verdict,) = Pair(Desk).prepare(call)
+    assert "raftify.wrong_call" in verdict.to_text()
+
+
+@pytest.mark.parametrize("entry", [["x", b"", [["unknown", False, {}]], {}, []], ["x", b"", [], {}, [], None, 1], 7])
+def test_an_entry_that_cannot_be_applied_stops_the_node(entry):
+    with pytest.raises(Exception, match="cannot apply the changes") as raised:
+        Pair(Desk).apply(ENTRY_PREFIX + msgpack.encode(entry))
+    assert is_node_fault(raised.value)
+
+
+async def test_changes_that_exceed_one_entry_are_rejected():
+    pair = Pair(Desk)
+    pair.call(Desk.fill, 100, 1000)
+    pair.leader.node_host.max_proposal_size = 10_000
+
+    for step in [(Desk.fill, 20, 999), (Desk.reorganize, "swap")]:
+        with pytest.raises(Refused, match=r"exceed max_proposal_size.*page through") as raised:
+            pair.call(*step)
+        assert raised.value.code == "raftify.too_large"
+    await pair.assert_equal()
+
+
+class Line(BaseModel):
+    count: int
+
+
+class Shop(Datastore):
+    orders: Table[int, list[Line]]
+
+    @command
+    def fill(self, first: int) -> None:
+        for key in range(first, first + 20):
+            self.orders[key] = [Line(count=1) for _ in range(20)]
+
+    @command
+    def total(self, stop: int) -> int:
+        try:
+            return sum(len(lines) for _, lines in self.orders.scan(stop=stop))
+        except Refused:
+            return -1
+
+
+def test_decoded_rows_are_limited_by_the_memory_of_the_leader(monkeypatch):
+    pair = Pair(Shop)
+    for first in range(0, 200, 20):
+        pair.call(Shop.fill, first)
+    monkeypatch.setattr(MemoryPlan, "work", 1 << 20)
+    pair.leader.work = WorkShare(pair.leader.work.plan)
+
+    assert pair.state.orders.size < 1 << 17
+    assert pair.call(Shop.total, 20) == 400
+    with pytest.raises(Refused, match=r"Shop\.total was undone.*leader's memory; page through"):
+        pair.call(Shop.total, 200)
+
+
+# ---- the quota -------------------------------------------------------------------------------------------------------
+
+
+def test_a_full_state_accepts_whatever_does_not_grow():
+    pair = Pair(Desk)
+    pair.commit(*(pair.encode(*step) for step in [(Desk.note, "a", "long"), (Desk.remind, "set", 5)]))
+    growing = [(Desk.note, "new", ""), (Desk.note, "a", "longer"), (Desk.remind, "new", 1), (Desk.limit, 1 << 40)]
+    others = [(Desk.note, "a", "same"), (Desk.remind, "set", 9), (Desk.remind, "set", None), (Desk.note, "a", None)]
+
+    verdicts = pair.prepare(*(pair.encode(*step) for step in growing + others), is_full=True)
+
+    assert verdicts[:4] == [FULL] * 4
+    assert [type(verdict) for verdict in verdicts[4:]] == [bytes] * 4
+
+
+async def test_the_growth_of_a_whole_batch_counts():
+    pair = Pair(Desk)
+    quota = pair.leader.state_size() + 25_000
+    pair.leader.size.set_limit(quota, True)
+
+    verdicts = pair.commit(*(pair.encode(Desk.note, key, "x" * 10_000) for key in "abc"))
+
+    assert [type(verdict) for verdict in verdicts] == [bytes, bytes, QuotaExceeded]
+    assert quota - 5000 < pair.leader.state_size() <= quota
+    await pair.assert_equal()
+
+
+# ---- writes outside of commands --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("name", "write"),
+    [
+        ("signups", lambda desk: setattr(desk, "signups", 1)),
+        ("signups", lambda desk: delattr(desk, "signups")),
+        ("notes", lambda desk: setattr(desk, "notes", {})),
+        ("notes", lambda desk: desk.notes.update(b="new")),
+        ("notes", lambda desk: desk.notes.pop("a")),
+        ("notes", lambda desk: desk.notes.clear()),
+        ("alarms", lambda desk: desk.alarms.set("a", 1)),
+        ("alarms", lambda desk: desk.alarms.cancel("a")),
+        ("note", lambda desk: desk.note("b", "new")),
+        ("notes", lambda desk: desk.on_alarm("x")),
+    ],
+)
+async def test_only_a_command_can_write(name, write):
+    pair = Pair(Desk)
+    pair.call(Desk.note, "a", "text")
+
+    with pytest.raises(InvalidArgument, match=rf"Desk\.{name}\b"):
+        write(pair.state)
+    await pair.assert_equal()
+
+
+def test_a_copy_of_a_table_is_independent():
+    pair = Pair(Desk)
+    notes = copy.copy(pair.state.notes)
+    notes["a"] = "mine"
+    assert (type(notes), len(pair.state.notes)) == (Table, 0)
+
+
+def test_an_object_without_a_node_works_like_an_atomic_one():
+    desk = Desk()
+    desk.notes["a"] = "direct"
+    desk.sign_up("ann")
+    desk.tag("ann", "new")
+    with pytest.raises(KeyError):
+        desk.fail("KeyError")
+
+    assert (desk.signups, desk.users["ann"].tags, dict(desk.notes)) == (1, ["new"], {"a": "direct"})
+
+
+# ---- alarms ----------------------------------------------------------------------------------------------------------
+
+
+def pair_with_due_alarms(*names):
+    pair = Pair(Desk)
+    for name in names:
+        pair.call(Desk.remind, name, 1)
+    pair.commit(pair.time_report(0))
+    pair.commit(pair.time_report(1))
+    return pair
+
+
+async def test_an_alarm_fires_once_and_never_early():
+    pair = Pair(Desk)
+    pair.call(Desk.remind, "x", 10)
+    for seconds in (0, 9, 9.5):
+        pair.commit(pair.time_report(seconds))
+    assert "x" not in pair.state.notes
+
+    await pair.restart(Desk)
+    pair.commit(pair.time_report(10))
+    pair.commit(pair.time_report(10), pair.time_report(10))
+
+    assert list(map(changes_of, pair.log[-2:])) == ["pass_time (notes: 1 row; alarms)", "pass_time (alarms)"]
+    assert pair.state.alarms.next() is None
+    await pair.assert_equal()
+
+
+def test_an_alarm_that_has_changed_earlier_in_the_batch_does_not_fire():
+    pair = pair_with_due_alarms("a", "b", "cancelled", "moved")
+    pair.commit(pair.encode(Desk.remind, "cancelled", None), pair.encode(Desk.remind, "moved", 60), pair.time_report(1))
+    assert (list(pair.state.notes), list(pair.state.alarms.fresh)) == (["a"], ["moved"])
+
+
+async def test_a_failing_handler_is_undone_and_reported():
+    pair = pair_with_due_alarms("bad", "good")
+    (result,) = pair.commit(pair.time_report(1))
+
+    with pytest.raises(ApplyError, match="ValueError: no"):
+        pair.leader.check_time_report(result)
+    assert (list(pair.state.notes), pair.state.alarms.next()) == (["good"], None)
+    await pair.assert_equal()
+
+
+def test_a_time_report_fires_as_many_handlers_as_fit_even_if_the_state_is_full():
+    pair = pair_with_due_alarms("long1", "long2", "long3")
+    pair.leader.node_host.max_proposal_size = 7000
+
+    for fired in (2, 3):
+        pair.apply(*pair.prepare(pair.time_report(1), is_full=True))
+        assert len(pair.state.notes) == fired
+
+
+def test_timed_can_come_first_and_needs_no_constructor():
+    class Reminders(Timed, Datastore):
+        count: int
+
+        def __init__(self):
+            self.count = 1
+            self.alarms.set("start", 5)
+
+    pair = Pair(Reminders)
+    assert (pair.state.count, list(pair.state.alarms.fresh)) == (1, ["start"])
+    assert pair.leader.facts.timed == {1: []}  # it has no handler
+
+
+# ---- snapshots and digests -------------------------------------------------------------------------------------------
+
+
+async def test_a_snapshot_is_unchanged_by_later_commands_and_restores_from_any_chunks():
+    pair = pair_with_due_alarms("due")
+    pair.commit(*(pair.encode(*step) for step in [(Desk.fill, 600, 3), (Desk.sign_up, "ann"), (Desk.remind, "new", 5)]))
+    expected = await digest_of(pair.leader), pair.leader.state_size()
+    chunks = await pair.leader.snapshot()
+    pair.call(Desk.reorganize, "clear")
+    data = b"".join([chunk async for chunk in chunks])
+
+    restored = new_machine(Desk())
+    await restore_snapshot(restored, (data[at : at + 7] for at in range(0, len(data), 7)))
+    assert (await digest_of(restored), restored.state_size()) == expected
+
+
+async def test_an_incomplete_snapshot_is_rejected():
+    data = await snapshot_of(Pair(Desk).leader)
+    for damaged in (data[:-6], data[:-1], data + data):
+        with pytest.raises(ValueError, match="state of the datastore"):
+            new_machine(Desk()).restore(damaged)
+
+
+@pytest.mark.parametrize("step", [(Desk.note, "a", "b"), (Desk.limit, 1), (Desk.remind, "a", 1)])
+async def test_a_digest_covers_rows_fields_and_alarms(step):
+    pair = Pair(Desk)
+    before = await digest_of(pair.leader)
+    pair.call(*step)
+    assert await digest_of(pair.leader) != before
+
+
+# ---- Any -------------------------------------------------------------------------------------------------------------
+
+
+@dataclass
+class Event:
+    payload: Any
+    headers: dict = field(default_factory=dict)
+
+
+class Message(BaseModel):
+    payload: Any = None
+    headers: dict[str, Any] = {}
+    parts: list = []
+
+
+class Inbox(Datastore):
+    events: Table[int, Event]
+    messages: Table[int, Message]
+    anything: Table[int, dict]
+
+    @command
+    def put(self, event: Event, message: Message, extra: Any) -> list:
+        self.events[0], self.messages[0], self.anything[0] = event, message, {"extra": extra}
+        return [extra]
+
+    @command
+    def spoil(self, table: str) -> Event:
+        if table == "anything":
+            self.anything[0]["extra"] = b"bytes"
+        elif table:
+            getattr(self, table)[0].payload = b"bytes"
+        return Event(None if table else b"bytes")
+
+
+def test_any_means_json():
+    pair = Pair(Inbox)
+    event, message = Event({"a": [1, None]}, {"b": 1.5}), Message(payload="text", parts=[{}])
+
+    assert pair.call(Inbox.put, event, message, [True]) == [[True]]
+    assert (pair.state.events[0], pair.state.messages[0], pair.state.anything[0]) == (event, message, {"extra": [True]})
+
+    for table in ("events", "messages", "anything", ""):
+        with pytest.raises(ApplyError, match=r"was undone.*Json cannot hold bytes"):
+            pair.call(Inbox.spoil, table)
+    for arguments in [(Event(b""), message, 1), (event, Message(payload=b""), 1), (event, message, b"")]:
+        with pytest.raises(InvalidArgument, match="Json cannot hold bytes"):
+            pair.call(Inbox.put, *arguments)
+
+
+def test_other_classes_still_reject_any_in_the_same_record():
+    with pytest.raises(TypeError, match="Any is not supported"):
+
+        class Log(Replicated, atomic=True):
+            events: Table[int, Event]
+
+
+# ---- definitions -----------------------------------------------------------------------------------------------------
+
+
+class Counter(Replicated):
+    count: int = 0
+
+
+@pytest.mark.parametrize(
+    ("body", "keywords", "message"),
+    [
+        ({"__annotations__": {"part": Counter}}, {}, "is a part, which a datastore cannot have"),
+        ({"__annotations__": {"items": list[int]}}, {}, "the fields of a datastore must be tables or immutable"),
+        ({"fill": on_activation(2)(lambda self: None)}, {"version": 2}, "which a datastore cannot have"),
+        ({"__annotations__": {"new": Annotated[int, Since(2)]}, "new": 0}, {}, "needs no markers"),
+        ({}, {"version": 3, "before": Counter, "name": "Counter"}, "write version=2"),
+    ],
+)
+def test_an_invalid_definition_says_what_to_write(body, keywords, message):
+    with pytest.raises(TypeError, match=message):
+        type("Bad", (Datastore,), body, **keywords)
+
+
+def test_a_datastore_is_neither_a_part_nor_the_past_of_a_deterministic_class():
+    with pytest.raises(TypeError, match="Shop is a datastore, so it cannot be a part"):
+        type("Bad", (Replicated,), {"__annotations__": {"shop": Shop}})
+    with pytest.raises(TypeError, match="cannot become a deterministic class"):
+        type("Shop", (Replicated,), {}, version=2, before=Shop)
