@@ -5,6 +5,7 @@ alternating windows.
     make bench BENCH="--records [--inflight 1,256] [--windows 5] [DRIVER...]"
     make bench BENCH="--archive [--windows 5]"
     make bench BENCH="--atomic"
+    make bench BENCH="--datastore"
 
 A driver is one of ours, one for another library, or a folder with a program `node` (README.md). Figures are medians
 over the windows. The parentheses show ratios to the first driver in the same rounds: their median and interquartile
@@ -24,6 +25,7 @@ from functools import partial
 from pathlib import Path
 
 import atomic
+import datastores
 import records
 from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
@@ -161,6 +163,9 @@ def main() -> int:
         "--atomic", action="store_true", help="only the cost of atomic classes, which a run without drivers includes"
     )
     parser.add_argument(
+        "--datastore", action="store_true", help="only the cost of datastores, which a run without drivers includes"
+    )
+    parser.add_argument(
         "--inflight",
         type=lambda text: [positive(number) for number in text.split(",")],
         default=[1, 256],
@@ -175,9 +180,12 @@ def main() -> int:
             parser.error(f"{name} stores only orders; add --records")
     if args.reads and {"c", *LOOKUPS}.isdisjoint(args.drivers or DEFAULT):
         parser.error(f"--reads needs one of these drivers: c, {', '.join(LOOKUPS)}")
-    if args.atomic or not (args.drivers or args.archive or args.records):
+    measures_all = not (args.drivers or args.archive or args.records or args.atomic or args.datastore)
+    if args.atomic or measures_all:
         atomic.measure()
-    if args.atomic:
+    if args.datastore or measures_all:
+        datastores.measure()
+    if args.atomic or args.datastore:
         return 0
 
     shutil.rmtree(DATA, ignore_errors=True)

@@ -179,6 +179,13 @@ def test_atomic_commands_are_compared_with_explicit_assignments(tmp_path: Path) 
     assert "whole calls on one node" in done.stdout and not any(tmp_path.iterdir())
 
 
+def test_a_datastore_is_compared_with_an_atomic_class(tmp_path: Path) -> None:
+    done = run(["run.py", "--datastore"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert (done.stdout.count("| at most 1.6 |"), done.stdout.count("| at most 0.5 |")) == (2, 2), done.stdout
+    assert not any(tmp_path.iterdir())
+
+
 def stress_figures(arguments: list[str], data: Path, **environment: str) -> dict[tuple[str, str], float]:
     """Returns the values of a stress run, by case and figure."""
     done = run(["-m", "stress", *arguments], data, **environment)
