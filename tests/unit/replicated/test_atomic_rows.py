@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Refused
+from raftify_ffi import Refused, Replicated, command
 from raftify_ffi._replicated.definition import transactions
 from raftify_ffi._replicated.table import changes
 from raftify_ffi._replicated.table.byte_table import ByteTable
@@ -208,3 +208,16 @@ def test_a_write_that_fails_while_it_splits_a_page_is_undone(load: Load, monkeyp
     with pytest.raises(RecursionError):
         replica.call(module.Shelf.run)
     assert weights(replica.state) == [{"a": 1, "b": 1}, {"z": 1}]
+
+
+def test_a_node_that_runs_out_of_memory_names_the_command_and_the_way_out(monkeypatch):
+    class Shop(Replicated, atomic=True):
+        sold: int = 0
+
+        @command
+        def recount(self) -> None:
+            raise MemoryError
+
+    monkeypatch.setattr("raftify_ffi._replicated.machine.machine.has_memory", lambda: False)
+    with pytest.raises(MemoryError, match=r"out of memory in Shop\.recount.*page through the table"):
+        Replica(Shop).call(Shop.recount)
