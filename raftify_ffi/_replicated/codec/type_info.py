@@ -69,11 +69,12 @@ def all_types(info: seen.Type) -> Iterator[Any]:
 
 def needs_stand_ins(info: seen.Type) -> bool:
     """Whether the type has records that msgspec cannot decode and validate as their own classes."""
-    types = list(all_types(info))
-    if any(isinstance(one, ModelType) for one in types):
-        return True
-    has_any = any(isinstance(one, JsonFromAny) for one in types)
-    return has_any and any(hasattr(one, "fields") for one in types)
+    has_any = False
+    for one in all_types(info):
+        if isinstance(one, ModelType):
+            return True
+        has_any |= type(one) is JsonFromAny
+    return has_any and any(hasattr(one, "fields") for one in all_types(info))
 
 
 def has_models(info: seen.Type) -> bool:
@@ -124,11 +125,14 @@ class _ModelExpansion:
 
     def info_of(self, annotation: Any) -> seen.Type:
         info = self._expanded(seen.type_info(self._with_placeholders(with_json(annotation))))
+        marked = []
         for one in all_types(info):
             _convert_within(one, self._expanded)
-        for one in all_types(info):
-            if isinstance(one, seen.Metadata) and ANY_IS_JSON in (one.extra or ()):
-                _replace_any(one)
+            if type(one) is seen.Metadata and ANY_IS_JSON in (one.extra or ()):
+                marked.append(one)
+
+        for one in marked:  # its models have been expanded by now
+            _replace_any(one)
         return info
 
     def _with_placeholders(self, annotation: Any) -> Any:
