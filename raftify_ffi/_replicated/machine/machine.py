@@ -369,7 +369,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if isinstance(error, MemoryError) and has_memory():
             own_signature = signature.signature if isinstance(signature, PartMethod) else signature
             raise_out_of_memory(error, own_signature, arguments, self.interface.format, self.work.plan)
-        if isinstance(error, MemoryError) and self.interface.is_atomic:
+        if isinstance(error, MemoryError) and self.interface.is_atomic and self.interface.layout.tables:
             explain_held_rows(error, signature.where)
 
     def _raise_format(self, format: int) -> None:

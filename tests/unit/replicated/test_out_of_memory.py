@@ -158,6 +158,35 @@ def test_a_row_that_does_not_fit_is_left_to_the_other_voters() -> None:
     assert kind_of_failure(replica, call("Files", "size")) is DOUBTFUL
 
 
+class Tally(Replicated, atomic=True):
+    count: int = 0
+
+    @command
+    def allocate(self, length: int) -> None:
+        bytes(length)
+
+
+class Ledger(Tally):
+    rows: Table[str, Page]
+
+    def __init__(self) -> None:
+        self.rows = Table()
+
+
+@pytest.mark.parametrize(("cls", "blames_rows"), [(Tally, False), (Ledger, True)])
+def test_the_fault_of_an_atomic_class_mentions_rows_only_if_it_has_a_table(cls: type[Tally], blames_rows: bool) -> None:
+    replica = Replica(cls, format=CLASS_FORMAT)
+    with little_memory(), pytest.raises(MemoryError) as raised:
+        _ballast = bytes(SPARE_BYTES // 2)
+        replica.call(cls.allocate, TOO_MANY_BYTES)
+
+    assert classify(raised.value).kind is FAULT
+    if blames_rows:
+        raised.match(r"out of memory in Ledger\.allocate\. .* page through the table")
+    else:
+        assert not raised.value.args  # the node then reports that it needs more memory
+
+
 def test_the_leader_logs_only_what_it_can_decode_itself() -> None:
     machine = machine_of(Files(), None)
     machine.use_plan(NodePlan(MemoryPlan(256 * MIB)))
