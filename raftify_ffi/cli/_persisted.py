@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from .._legacy.deserializers import get_deserializer
+from .._replicated.api.stored import changes_of
 from .._replicated.api.stored import shown as objects_entry
 from . import _arguments, _decode, _options, _render
 from ._exit import CliError, InvalidUsage
@@ -69,7 +70,7 @@ def _entry_row(entry: Mapping[str, Any], decoder: _decode.Decoder | None, raw: b
     text = None if raw else entry.get("description")
     if not raw and decoder is None and is_command(entry):
         payload = bytes.fromhex(entry["data"])
-        text = _SQL_ENTRIES.get(payload[:2]) or _call_text(objects_entry(payload))
+        text = _SQL_ENTRIES.get(payload[:2]) or changes_of(payload) or _call_text(objects_entry(payload))
     text = _render.short(text or entry_view(entry, decoder, raw)["data"])
     return [entry["index"], entry["term"], entry.get("kind", entry.get("type")), entry.get("size"), text]
 

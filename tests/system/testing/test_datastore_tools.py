@@ -30,6 +30,14 @@ async def test_rehearse_replays_the_logged_changes(tmp_path):
     assert (report["commands"], report["difference"]) == (3, None)
 
 
+async def test_the_cli_lists_what_each_entry_has_changed(tmp_path):
+    async with one_node(tmp_path / "logs", Tracker(), shutdown_snapshot_timeout=0) as raft:
+        await raft.call(Tracker.open, "a", "note")
+
+    done = await asyncio.to_thread(raftify_cli, tmp_path, "describe", "logs", "-o", "table", "logs/node-1")
+    assert "open (tickets: 1 row; writes)" in done.stdout
+
+
 @pytest.mark.parametrize(
     ("before", "after", "problem"),
     [("self.writes += 1", "self.writes += 2", ""), ("number: int", "number: str", "number was int, but is now str")],
