@@ -103,6 +103,10 @@ class CommandChanges(Changes):
 
     # ---- the end of the command --------------------------------------------------------------------------------------
 
+    def begin_again(self, fields: dict[str, Any]) -> None:
+        """`Timed.pass_time` would forget the changes so far, and the leader could then never undo them."""
+        raise TypeError(f"{self.where} was undone, because it calls pass_time; set an alarm with no delay instead")
+
     def commit(self, attributes: dict[str, Any]) -> None:
         try:
             super().commit(attributes)

@@ -483,6 +483,21 @@ def test_a_time_report_fires_as_many_handlers_as_fit_even_if_the_state_is_full()
         assert len(pair.state.notes) == fired
 
 
+async def test_a_command_that_passes_time_itself_is_undone():
+    class Hurried(Desk):
+        @command
+        def hurry(self) -> None:
+            self.notes["a"], self.signups = "uncommitted", 1
+            self.pass_time(1, 60.0, 0)
+
+    pair = Pair(Hurried)
+    with pytest.raises(ApplyError, match=r"Hurried\.hurry was undone, because it calls pass_time"):
+        pair.call(Hurried.hurry)
+
+    assert (dict(pair.leader.state.notes), pair.leader.state.signups) == ({}, 0)
+    await pair.assert_equal()
+
+
 def test_timed_can_come_first_and_needs_no_constructor():
     class Reminders(Timed, Datastore):
         count: int
