@@ -36,6 +36,7 @@ from raftify_ffi._replicated.datastore import batch
 from raftify_ffi._replicated.datastore.display import changes_of
 from raftify_ffi._replicated.datastore.entries import ENTRY_PREFIX
 from raftify_ffi._replicated.datastore.machine import new_machine
+from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair, digest_of
 
@@ -291,6 +292,16 @@ async def test_an_interruption_undoes_the_batch_and_reaches_the_node(how, error)
     finally:
         signal.signal(signal.SIGUSR1, previous)
     await pair.assert_equal()
+
+
+def test_running_out_of_memory_within_a_write_stops_the_node(monkeypatch):
+    def split(*arguments):
+        raise MemoryError
+
+    pair = Pair(Desk)
+    monkeypatch.setattr(ByteTable, "_split", split)
+    with pytest.raises(MemoryError):
+        pair.prepare(pair.encode(Desk.fill, 100, 100))
 
 
 def test_a_call_that_no_leader_has_run_is_rejected():
