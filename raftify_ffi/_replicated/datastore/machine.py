@@ -100,6 +100,7 @@ class DatastoreMachine(Machine, Prepare):
 
         self._check_owner()
         self._raise_format(batch.format)
+        self.forget_strays()
         self.node_host.note_running_batch()
         last_index = max(self.index, self._reached_index)
         return BatchRun(self, self._binding, self._dispatcher, batch, last_index, self._extension).run()
@@ -155,6 +156,7 @@ class DatastoreMachine(Machine, Prepare):
                 raise
             except Exception as error:
                 raise LocalFault(f"cannot apply the changes that the leader has logged: {error!r}") from error
+            self.forget_strays()  # such as the value of a `cached_property`
             return entry.result
 
         return apply

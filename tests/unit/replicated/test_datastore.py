@@ -1,6 +1,7 @@
 """A datastore's leader turns each command into an entry or a rejection, and every node applies the same bytes."""
 
 import copy
+import functools
 import signal
 import sys
 from dataclasses import dataclass, field
@@ -421,6 +422,26 @@ async def test_only_a_command_can_write(name, write):
     with pytest.raises(InvalidArgument, match=rf"Desk\.{name}\b"):
         write(pair.state)
     await pair.assert_equal()
+
+
+def test_a_cached_property_does_not_outlast_a_change():
+    class Cached(Desk):
+        @functools.cached_property
+        def total(self):
+            return len(self.notes)
+
+        @command
+        def add_and_count(self) -> int:
+            self.notes["b"] = "new"
+            return self.total
+
+    pair = Pair(Cached)
+    assert pair.state.total == 0
+    pair.call(Cached.note, "a", "text")
+    assert pair.state.total == pair.leader.state.total == 1
+
+    with pytest.raises(ApplyError, match="sets total, which is not declared"):
+        pair.call(Cached.add_and_count)
 
 
 def test_a_copy_of_a_table_is_independent():
