@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import inspect
+import operator
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
@@ -185,6 +186,10 @@ class _EncodedValue:
         if self._value is _MISSING:
             self._value = self._declared.decode(self._data)
         return self._value
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A copy is the decoded value."""
+        return operator.getitem, ([self.value()], 0)
 
     def __repr__(self) -> str:
         return repr(self.value())

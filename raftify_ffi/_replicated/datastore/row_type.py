@@ -21,6 +21,7 @@ class RowType(TableType):
     """Reads `Any` as `Json`, always keeps named time zones, and decodes rows that break a constraint."""
 
     def __init__(self, where: str, annotation: Any) -> None:
+        self._written = annotation
         if len(arguments := typing.get_args(annotation)) == 2:
             annotation = typing.get_origin(annotation)[arguments[0], with_any_as_json(arguments[1])]
         super().__init__(where, annotation)
@@ -28,6 +29,9 @@ class RowType(TableType):
         self.decode = functools.partial(_decode, self.decode, unconstrained_decoder(where, self.row))
         if self.has_times:
             self._encode = functools.partial(without_node, self._encode)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return RowType, (self.where, self._written)
 
     def encode_decoded(self, value: Any, data: bytes) -> bytes:
         try:

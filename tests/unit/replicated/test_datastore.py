@@ -2,6 +2,7 @@
 
 import copy
 import functools
+import pickle
 import signal
 import sys
 from dataclasses import dataclass, field
@@ -621,6 +622,17 @@ def test_any_means_json():
     for arguments in [(Event(b""), message, 1), (event, Message(payload=b""), 1), (event, message, b"")]:
         with pytest.raises(InvalidArgument, match="Json cannot hold bytes"):
             pair.call(Inbox.put, *arguments)
+
+
+@pytest.mark.parametrize("clone", [copy.deepcopy, lambda state: pickle.loads(pickle.dumps(state))])
+def test_a_datastore_can_be_copied_and_pickled(clone):
+    inbox = Inbox()
+    inbox.put(Event([1]), Message(), None)
+    assert clone(inbox).events[0] == Event([1])
+
+    pair = Pair(Desk)
+    pair.call(Desk.limit, 9)
+    assert clone(pair.state).limits == Limits(9)
 
 
 def test_other_classes_still_reject_any_in_the_same_record():
