@@ -59,7 +59,8 @@ class Binding:
     def _shown(self, name: str, data: bytes) -> Any:
         """Postpones decoding a value if that runs the application's code, or fails."""
         declared = self.field_types[name]
-        if not declared.row.hooks:
+        hashes_records = declared.row.sets and declared.row.classes
+        if not (declared.row.hooks or hashes_records):
             with suppress(Exception):  # such as a time zone that this machine lacks
                 return declared.decode(data)
 

@@ -234,6 +234,31 @@ def test_a_follower_runs_no_code_of_the_application_until_it_is_read():
     assert Pair(Subclass).state.limits == Limits()
 
 
+def test_a_follower_hashes_no_record_of_a_set():
+    @dataclass(frozen=True)
+    class Role:
+        name: str
+
+        def __hash__(self):
+            calls.append("hash")
+            return hash(self.name)
+
+    class Roles(Datastore):
+        roles: frozenset[Role] = frozenset()
+
+        @command
+        def grant(self) -> None:
+            self.roles |= {Role("admin")}
+
+    pair = Pair(Roles)
+    (entry,) = pair.prepare(pair.encode(Roles.grant))
+    calls.clear()
+
+    pair.apply(entry)
+    assert calls == []
+    assert pair.state.roles == {Role("admin")}
+
+
 def test_rows_keep_their_named_zones():
     class Calendar(Datastore):
         days: Table[str, datetime]
