@@ -183,6 +183,9 @@ class BatchRun:
         if ALARMS in self._layout.parts and self._state.__dict__[ALARMS] is not changes.fields[ALARMS]:
             raise TypeError(f"{where} was undone, because it replaces the alarms; cancel each of them instead")
         tables = changes.changed_tables(self._layout, self._max_entry_bytes)
+        for change in tables:
+            if self._state.__dict__[change.table] is not changes.fields[change.table]:
+                self._binding.guard_table(change.table)
         fields = changes.changed_fields(self._binding.field_types, self._fields)
         return changes, Entry("", result, tables, fields, [*changes.alarms])
 

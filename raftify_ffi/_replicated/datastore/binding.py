@@ -69,6 +69,11 @@ class Binding:
             setattr(cls, name, _DecodingField(name, inspect.getattr_static(cls, name, _MISSING)))
         return _EncodedValue(declared, data)
 
+    def guard_table(self, name: str) -> None:
+        """Called after a command that has assigned an ordinary table. Undoing that command also undoes this."""
+        attributes = self._state.__dict__
+        attributes[name] = _GuardedTable(copy.copy(attributes[name]._data), self._layout.tables[name], self._moment)
+
     def release(self) -> None:
         """Gives the object ordinary copies of the contents, which a migration may change."""
         attributes = {name: self.field_types[name].decode(data) for name, data in self.contents.fields.items()}
@@ -169,6 +174,10 @@ class _GuardedAlarms:
         if RUNNING.moment is not self._alarms.raft:
             raise read_only_error(self._where)
         RUNNING.changes.alarms.append(change)
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Alarms:
+        """A copy has ordinary alarms, whose changes are not logged."""
+        return copy.deepcopy(self._alarms, memo)
 
     def __repr__(self) -> str:
         return f"<Alarms passed={self._alarms.passed} fresh={self._alarms.fresh} times={self._alarms.times}>"

@@ -5,6 +5,7 @@ import functools
 import pickle
 import signal
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import Annotated, Any
@@ -448,6 +449,29 @@ async def test_only_a_command_can_write(name, write):
     with pytest.raises(InvalidArgument, match=rf"Desk\.{name}\b"):
         write(pair.state)
     await pair.assert_equal()
+
+
+def test_a_table_that_was_replaced_earlier_in_the_batch_is_guarded_too():
+    class Threaded(Desk):
+        @command
+        def delegate(self) -> None:
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(self.drafts.update, lost="write").result()
+
+    pair = Pair(Threaded)
+    _, verdict = pair.commit(pair.encode(Threaded.reorganize, "new"), pair.encode(Threaded.delegate))
+    assert "Threaded.drafts can only be changed by a command" in str(verdict)
+
+
+def test_a_command_that_changes_a_copy_of_the_state_sets_no_alarm():
+    class Planner(Desk):
+        @command
+        def try_out(self) -> None:
+            copy.deepcopy(self).alarms.set("imagined", 1)
+
+    pair = Pair(Planner)
+    pair.call(Planner.try_out)
+    assert pair.state.alarms.fresh == pair.leader.state.alarms.fresh == {}
 
 
 def test_a_cached_property_does_not_outlast_a_change():
