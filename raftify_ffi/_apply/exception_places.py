@@ -42,7 +42,7 @@ class ExceptionPlace(NamedTuple):
 
 def unexpected_place(error: BaseException) -> ExceptionPlace | None:
     """Returns None if the exception is a deliberate reply of the store or of the library."""
-    if isinstance(error, Refused) or not isinstance(error, Exception):
+    if isinstance(error, Refused):
         return None
 
     place = _place_of(error)
@@ -50,7 +50,7 @@ def unexpected_place(error: BaseException) -> ExceptionPlace | None:
     return None if is_library_reply else place
 
 
-def _place_of(error: Exception) -> ExceptionPlace:
+def _place_of(error: BaseException) -> ExceptionPlace:
     """Returns the innermost line of the application, so that its calls of one library function count separately."""
     kind = type(error).__qualname__
     if method := blamed_name(error):

@@ -93,7 +93,8 @@ class Queries(ABC):
                 pass  # the application's subclass of `Refused` failed to serialize
         else:
             self._log.debug("a query raised %s", text, exc_info=error)
-            self._applier.tracebacks.report("a query", error)
+            if isinstance(error, Exception):
+                self._applier.tracebacks.report("a query", error)
         drop_tracebacks(error)
         self._reply(token, text.encode("utf-8", "replace"), failed=True)
 

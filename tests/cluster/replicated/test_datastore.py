@@ -116,6 +116,20 @@ async def test_an_exception_rejects_the_call_and_stops_no_node(raft_cluster, cap
     assert await cluster.states_equal()
 
 
+async def test_a_command_that_exits_is_logged_with_its_traceback(raft_cluster, caplog):
+    class Quitter(Datastore):
+        @command
+        def quit(self) -> None:
+            raise SystemExit(3)
+
+    cluster = await raft_cluster(Quitter, 1)
+    with pytest.raises(ApplyError, match="SystemExit: 3"):
+        await cluster.call(Quitter.quit)
+
+    (logged,) = [record for record in caplog.records if "a command raised SystemExit" in record.message]
+    assert logged.exc_info[0] is SystemExit
+
+
 async def test_alarms_fire_and_a_failing_handler_is_reported(raft_cluster, caplog):
     cluster = await raft_cluster(Desk, 1)
     await cluster.call(Desk.sign_up, "ann")
