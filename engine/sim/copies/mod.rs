@@ -151,7 +151,7 @@ fn s50_a_member_that_was_down_stops_the_old_machine_whoever_tells_it_of_the_move
     }
 }
 
-/// The old machine and the member that was down meet nobody else, and commit entries of their own.
+/// The old machine and the member that was down meet no other node, and commit entries of their own.
 #[test]
 fn s50_a_split_ends_when_its_halves_meet() {
     for seed in 1..=6 {

@@ -47,7 +47,7 @@ pub struct Process {
     pub start: u64,
     pub core: Core,
     /// Like the transport, a process dials with the `Hello` that its core has last announced.
-    pub greeting: Hello,
+    pub hello: Hello,
     pub streams: BTreeMap<NodeId, Stream>,
     /// The number of each peer's newest accepted stream.
     pub accepted: BTreeMap<NodeId, u64>,
@@ -183,7 +183,7 @@ impl Site {
         machine.error = None;
         machine.process = Some(Process {
             start,
-            greeting: core.hello(0),
+            hello: core.hello(0),
             core,
             streams: BTreeMap::new(),
             accepted: BTreeMap::new(),
@@ -268,7 +268,7 @@ impl Site {
             process.has_input = true;
         }
         if actions.hello_changed {
-            process.greeting = process.core.hello(0);
+            process.hello = process.core.hello(0);
         }
         if *purpose != Purpose::Staging {
             let succeeded = actions.completions.iter().filter(|completion| completion.result.is_ok());

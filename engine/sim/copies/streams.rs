@@ -137,7 +137,7 @@ impl Site {
         (stream.number, stream.state) = (number, State::Dialling { until: self.now + DIAL_TIMEOUT });
         let addr = machine.peers.get(&peer).filter(|_| stream.failures % 2 == 1).unwrap_or(&stream.addr).clone();
 
-        let mut hello = Box::new(Hello { to: peer, ..process.greeting.clone() });
+        let mut hello = Box::new(Hello { to: peer, ..process.hello.clone() });
         hello.recorded = process.core.cluster().member(peer).map(|m| m.directory.clone()).unwrap_or_default();
         hello.history.iter_mut().for_each(|history| history.aged = true);
         let from = (at, process.start);
@@ -161,7 +161,7 @@ impl Site {
         }
     }
 
-    /// No rule can stop an old directory from forming a majority with processes that have met nobody else. So its
+    /// No rule can stop an old directory from forming a majority with processes that have met no other node. So its
     /// frames are lost until the other process has had the chance to learn about it. Handshakes always pass.
     fn may_exchange_frames(&self, at: usize, other: usize) -> bool {
         let machine = &self.machines[other];
