@@ -36,6 +36,7 @@ DRIVERS: dict[str, tuple[str, list[str]]] = {
     "python-async": ("variants/python-async", []),
     "python-call": ("variants/python-call", []),
     "python-many": ("variants/python-many", []),
+    "python-order-datastore": ("variants/python-order-datastore", []),
     "python-order-dict": ("variants/python-order-dict", []),
     "python-order-table": ("variants/python-order-table", []),
     "python-uvloop": ("variants/python-uvloop", [os.environ.get("BENCH_PYTHON", sys.executable), "-m", *UVLOOP]),

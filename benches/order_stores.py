@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import time
 from collections.abc import Awaitable, Callable
 
 from load import KEYS, CallRun, Map
@@ -35,6 +36,18 @@ class OrderTable(OrderStore):
 
     def __init__(self) -> None:
         self.orders = Table()
+
+
+def order_datastore() -> OrderStore:
+    from raftify_ffi import Datastore  # the release of BENCH_OLDER_PYTHON may lack it
+
+    class OrderDatastore(OrderTable, Datastore):
+        @command
+        def put(self, key: int, order: Order) -> None:
+            order.note = str(time.time_ns())  # a datastore would not log a row that is unchanged
+            self.orders[key] = order
+
+    return OrderDatastore()
 
 
 class OrderView(Map):

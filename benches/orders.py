@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timezone
 from decimal import Decimal
 from enum import Enum
@@ -43,6 +43,6 @@ ORDER = Order(
 
 
 def summary(orders: Mapping[int, Order]) -> dict[str, int]:
-    """Returns the answer to STATE. It counts only the orders that were decoded unchanged."""
-    keys = sorted(key for key, order in orders.items() if order == ORDER)
+    """Returns the answer to STATE. It counts only the orders that were decoded unchanged, apart from their notes."""
+    keys = sorted(key for key, order in orders.items() if replace(order, note=None) == ORDER)
     return {"keys": len(keys), "digest": zlib.crc32(repr(keys).encode())}

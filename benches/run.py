@@ -2,7 +2,7 @@
 alternating windows.
 
     make bench BENCH="[--only 128x1,128x256] [--windows 5] [--secs 1] [--warm 0] [--nodes 3] [--reads] [DRIVER...]"
-    make bench BENCH="--records [--inflight 1,256] [--windows 5] [DRIVER...]"
+    make bench BENCH="--records [--inflight 1,256] [--rtt 10] [--windows 5] [DRIVER...]"
     make bench BENCH="--archive [--windows 5]"
     make bench BENCH="--atomic"
     make bench BENCH="--datastore"
@@ -29,7 +29,7 @@ import datastores
 import records
 from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
-from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, positive, table, take_turns
+from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, delayed_ports, positive, table, take_turns
 
 WORK = [Cell(128, 1), Cell(128, 16), Cell(128, 64), Cell(128, 256), Cell(128, 1024), Cell(16384, 64)]
 #: The drivers that run by default: hashicorp/raft first, to compare with if it can be built, then
@@ -77,13 +77,19 @@ def rows_of(side: Side, cell: Cell, reads: bool) -> list[Row]:
 
 
 @contextmanager
-def running_clusters(drivers: list[tuple[str, Path]], size: int) -> Iterator[list[Side]]:
+def running_clusters(drivers: list[tuple[str, Path]], size: int, rtt_ms: int | None = None) -> Iterator[list[Side]]:
     """Yields a cluster for each driver, and then checks that its nodes have the same state."""
     sides: list[Side] = []
-    twins = [(name + OLDER, folder) for name, folder in drivers if OLDER_PYTHON and name.startswith("python")]
+    twins = [
+        (name + OLDER, folder)
+        for name, folder in drivers
+        if OLDER_PYTHON and name.startswith("python") and name != records.DATASTORE
+    ]
+    links = ExitStack()
     try:
         for number, (name, folder) in enumerate(drivers + twins):
-            side = Side.start(name, folder, size, DATA / str(number))
+            proxies = links.enter_context(delayed_ports(size, rtt_ms)) if rtt_ms else None
+            side = Side.start(name, folder, size, DATA / str(number), proxies)
             sides.append(side)
             if client := CLIENTS.get(name.removesuffix(OLDER)):
                 side.start_client(client, DATA / str(number) / "client")
@@ -94,6 +100,7 @@ def running_clusters(drivers: list[tuple[str, Path]], size: int) -> Iterator[lis
         for number, side in enumerate(sides):
             side.stop()
             shutil.rmtree(DATA / str(number))
+        links.close()
     if behind:
         raise SystemExit(
             f"bench: the nodes of {', '.join(behind)} do not hold the same state: their figures do not count"
@@ -171,8 +178,11 @@ def main() -> int:
         default=[1, 256],
         help="of the calls with an order; by default 1,256",
     )
+    parser.add_argument("--rtt", type=positive, metavar="MS", help="with --records, the round trip between the nodes")
     parser.add_argument("drivers", nargs="*", metavar="DRIVER", help=f"by default: {' '.join(DEFAULT)}")
     args = parser.parse_args()
+    if args.rtt and not (args.records and set(args.drivers) <= set(records.WITH_DELAYS)):
+        parser.error(f"--rtt needs --records, and works with these drivers: {', '.join(records.WITH_DELAYS)}")
     for name in args.drivers:
         if args.records and name not in records.DRIVERS:
             parser.error(f"{name} stores no orders; with --records, name some of {', '.join(records.DRIVERS)}")
@@ -196,7 +206,8 @@ def main() -> int:
             measure_archiving(args.nodes, args.windows)
             return 0
         if args.records or not args.drivers:
-            with running_clusters(drivers(args.drivers, records.DRIVERS), args.nodes) as sides:
+            default = records.WITH_DELAYS if args.rtt else records.DRIVERS
+            with running_clusters(drivers(args.drivers, default), args.nodes, args.rtt) as sides:
                 records.measure(sides, args)
         if not args.records:
             with running_clusters(drivers(args.drivers, DEFAULT), args.nodes) as sides:

@@ -7,13 +7,15 @@ import argparse
 import os
 import socket
 import statistics
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from cluster import DATA, START_TIMEOUT, Node, device_flushes, free_ports
+from cluster import DATA, HERE, START_TIMEOUT, Node, device_flushes, free_ports
 
 #: The shortest part of a window that may lie between MEASURE and END. A driver that begins later
 #: than it says has been idle for the rest.
@@ -83,6 +85,20 @@ def free_pairs(count: int) -> list[int]:
     return found
 
 
+@contextmanager
+def delayed_ports(count: int, rtt_ms: int) -> Iterator[dict[int, int]]:
+    """Runs proxies with this round-trip time. Yields their ports, each with the free port that it forwards to."""
+    sys.path.append(str(HERE.parent / "tests"))
+    from support.infrastructure.delayed_links import DelayedLinks
+
+    ports = free_pairs(2 * count)
+    proxies = dict(zip(ports[:count], ports[count:]))
+    links = DelayedLinks()
+    links.seconds = rtt_ms / 1000
+    with links.forwarding(proxies):
+        yield proxies
+
+
 @dataclass(frozen=True)
 class Mark:
     """The work that all nodes and the disk had done at one end of a window, and the time of that by
@@ -128,12 +144,14 @@ class Side:
     archiver: Node | None = None
 
     @classmethod
-    def start(cls, name: str, folder: Path, size: int, directory: Path) -> Side:
-        ports = free_pairs(size)
+    def start(cls, name: str, folder: Path, size: int, directory: Path, proxies: dict[int, int] | None = None) -> Side:
+        """With `proxies` from `delayed_ports`, each node listens behind one of them."""
+        ports = list(proxies or free_pairs(size))
         peers = ",".join(f"{i}=127.0.0.1:{port}" for i, port in enumerate(ports, 1))
-        nodes = [
-            Node(folder, i, peers, directory / str(i), label=name, python=python_of(name)) for i in range(1, size + 1)
-        ]
+        nodes = []
+        for i, port in enumerate(ports, 1):
+            options = ["--listen", f"127.0.0.1:{proxies[port]}"] if proxies else []
+            nodes.append(Node(folder, i, peers, directory / str(i), options, label=name, python=python_of(name)))
         try:
             leader = max(int(node.hear_word("READY", START_TIMEOUT)) for node in nodes) or 1
         except BaseException:

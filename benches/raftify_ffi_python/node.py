@@ -12,7 +12,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from load import CallRun, Run, key_of, serve
-from order_stores import OrderDict, OrderRun, OrderStore, OrderTable, OrderView
+from order_stores import OrderDict, OrderRun, OrderStore, OrderTable, OrderView, order_datastore
 from store import AsyncStore, Store, Table, TableView
 
 from raftify_ffi import Config, Raft
@@ -23,6 +23,7 @@ STORES = {
     "class": Table,
     "order-dict": OrderDict,
     "order-table": OrderTable,
+    "order-datastore": order_datastore,
 }
 
 
@@ -31,10 +32,11 @@ async def main() -> None:
     parser.add_argument("--id", type=int, required=True)
     parser.add_argument("--peers", required=True, help="1=host:port,2=host:port,…")
     parser.add_argument("--dir", required=True)
+    parser.add_argument("--listen", help="where to listen, if the address in --peers is a proxy")
     args = parser.parse_args()
     peers = {int(id_): addr for id_, _, addr in (peer.partition("=") for peer in args.peers.split(","))}
     store = STORES[os.environ.get("BENCH_APPLY", "sync")]()
-    config = Config(log_dir=args.dir, log_engine=os.environ.get("BENCH_LOG_ENGINE", "segment"))
+    config = Config(log_dir=args.dir, listen_addr=args.listen, log_engine=os.environ.get("BENCH_LOG_ENGINE", "segment"))
     async with Raft.build(args.id, peers[args.id], store, config, peers) as raft:
         await raft.wait_for(leader=True, timeout=40)
         many = int(os.environ.get("BENCH_MANY", "0"))

@@ -167,8 +167,22 @@ def test_orders_are_stored_and_queried_beside_other_libraries(tmp_path: Path) ->
     done = run(["run.py", "--records", "--inflight", "16", "--windows", "1"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith(("| hraft", "| py"))]
-    assert len(rows) == 5 + 4 and all(has_figures(row[2:]) for row in rows), done.stdout
-    assert done.stdout.count("times the CPU time of the call with 128 bytes") == 4
+    assert len(rows) == 6 + 5 and all(has_figures(row[2:]) for row in rows), done.stdout
+    assert done.stdout.count("times the CPU time of the call with 128 bytes") == 6
+    assert not any(tmp_path.iterdir())
+
+
+@pytest.mark.xdist_group("go")
+def test_orders_are_stored_on_delayed_links(tmp_path: Path) -> None:
+    need("go")
+    drivers = ["hraft-order", "python-order-datastore"]
+    done = run(["run.py", "--records", "--rtt", "10", "--inflight", "16", "--windows", "1", *drivers], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "commands that store an order, 16 in flight, round trips of 10 ms" in done.stdout
+    rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith(("| hraft", "| py"))]
+    assert [row[1].strip() for row in rows] == drivers * 2, done.stdout
+    # No machine can commit a command in less than one round trip.
+    assert all(float(row[3].split()[0]) >= 10_000 for row in rows[:2]), done.stdout
     assert not any(tmp_path.iterdir())
 
 
@@ -305,6 +319,8 @@ def test_what_cannot_be_built_is_left_out_unless_it_was_named(tmp_path: Path) ->
         (["run.py", "--reads", "python"], "--reads needs one of these drivers: c, "),
         (["run.py", "--records", "python"], "python stores no orders"),
         (["run.py", "hraft-order"], "add --records"),
+        (["run.py", "--rtt", "10", "python"], "--rtt needs --records"),
+        (["run.py", "--records", "--rtt", "10", "pysyncobj-order"], "works with these drivers: hraft-order, "),
         (["-m", "stress", "overload", "--cases", "nosuch"], "no case matches 'nosuch'; choose from class-"),
         (["bridge.py", "nosuch"], "nosuch: a side is c or python"),
         (["bridge.py", "--windows", "0"], "0: a row takes one window or more"),

@@ -2,9 +2,11 @@
 package main
 
 import (
+	"cmp"
 	"flag"
 	"io"
 	"log"
+	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -115,6 +117,7 @@ func open(kind, dir string) (store, error) {
 func main() {
 	kind := flag.String("log", "wal", "wal or boltdb")
 	orders := flag.Bool("orders", false, "store orders instead of bytes")
+	listen := flag.String("listen", "", "where to listen, if the address in --peers is a proxy")
 	options := load.Parse()
 	logger := hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: os.Stderr})
 	config := raft.DefaultConfig()
@@ -127,7 +130,9 @@ func main() {
 	must(err)
 	snapshots, err := raft.NewFileSnapshotStoreWithLogger(options.Dir, 2, logger)
 	must(err)
-	transport, err := raft.NewTCPTransportWithLogger(self, nil, len(options.Peers), timeout, logger)
+	advertised, err := net.ResolveTCPAddr("tcp", self)
+	must(err)
+	transport, err := raft.NewTCPTransportWithLogger(cmp.Or(*listen, self), advertised, len(options.Peers), timeout, logger)
 	must(err)
 
 	n := node{application: machine{load.NewState()}, ids: map[raft.ServerAddress]int{}}
