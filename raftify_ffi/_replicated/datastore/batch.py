@@ -27,7 +27,6 @@ from ..definition.transactions import transactions_of
 from ..machine.dispatch import Dispatcher
 from ..machine.verdicts import checked_growth
 from ..machine.view import MachineView
-from ..table.byte_table import ByteTable
 from ..table.keys import decode_float, decode_text
 from ..timed import MAX_ALARMS_PER_COMMAND, Timed
 from .binding import ALARMS, Binding
@@ -44,7 +43,6 @@ _MAX_FAILURE_CHARS: Final = 500
 _CANCEL_BYTES: Final = 16
 
 _PASS_TIME: Final = Timed.pass_time.function
-_TABLE_WRITES: Final = (ByteTable.put.__code__, ByteTable.pop.__code__, ByteTable.clear.__code__)
 
 
 class Rejection(Refused):
@@ -203,7 +201,7 @@ class BatchRun:
         return data
 
     def _rejection(self, error: BaseException) -> Rejection:
-        if _interrupts_node(error) or _may_have_damaged_table(error):
+        if _interrupts_node(error):
             raise error
         traceback.clear_frames(error.__traceback__)  # they may hold what has used up the memory
 
@@ -290,12 +288,6 @@ class BatchRun:
 def _call_handler(state: Timed, name: str) -> bytes:
     state.on_alarm(name)
     return b""
-
-
-def _may_have_damaged_table(error: BaseException) -> bool:
-    """A write that fails halfway leaves a table's pages or its length wrong, which no undo repairs."""
-    frames = traceback.walk_tb(error.__traceback__)
-    return isinstance(error, MemoryError) and any(frame.f_code in _TABLE_WRITES for frame, _ in frames)
 
 
 def _interrupts_node(error: BaseException) -> bool:

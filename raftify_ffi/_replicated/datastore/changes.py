@@ -114,6 +114,13 @@ class CommandChanges(Changes):
             self._release_unchanged_rows()  # a row that breaks a tighter constraint can still be read
             super().commit(attributes)
 
+    def undo(self, attributes: dict[str, Any]) -> None:
+        """Writing the previous rows back does not repair a damaged table. Every command is undone, so each is checked."""
+        for changes in self._tables.values():
+            if changes.rows.is_damaged:
+                raise MemoryError(f"a write to {changes.declared.where} ran out of memory halfway")
+        super().undo(attributes)
+
     def _release_unchanged_rows(self) -> None:
         for changes in self._tables.values():
             for key, (value, unchanged, _) in list(changes.held.items()):

@@ -55,7 +55,7 @@ def entry_size(key_length: int, value_length: int) -> int:
 class ByteTable(TableBacked, Account):
     """The table is its own account. A write may give the `name` to which its growth is charged."""
 
-    __slots__ = ("_bounds", "_changes", "_large", "_length", "_pages")
+    __slots__ = ("_bounds", "_changes", "_large", "_length", "_pages", "is_damaged")
 
     def __init__(self) -> None:
         super().__init__()
@@ -68,6 +68,8 @@ class ByteTable(TableBacked, Account):
         self._length = 0
         #: Tells a scan that its page may be out of date.
         self._changes = 0
+        #: Whether a write has run out of memory halfway, which can leave the pages or the length wrong.
+        self.is_damaged = False
 
     def __len__(self) -> int:
         return self._length
@@ -101,6 +103,7 @@ class ByteTable(TableBacked, Account):
         Account.__init__(self)
         self._pages, self._large, self._bounds, self._length, page_bytes, size = state
         self.size, self._changes = _PAGE_FACTOR * page_bytes + size, 0
+        self.is_damaged = False
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -160,34 +163,38 @@ class ByteTable(TableBacked, Account):
         """
         number = bisect_right(self._bounds, key)
         page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
-        if (start := page.rfind(head)) < 0:
-            old, large_bytes = None, 0
-            start = end = -2
-            self._length += 1
-        else:
-            end = page.find(_START, start + 2)
-            stored = page[start + len(head) : end]
-            if stored == _LARGE:
-                old = self._pop_large(number, key)
-                large_bytes = -len(key) - len(old) - _LARGE_OVERHEAD_BYTES
+        try:
+            if (start := page.rfind(head)) < 0:
+                old, large_bytes = None, 0
+                start = end = -2
+                self._length += 1
             else:
-                old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
-        value = merge(old, value) if merge and old is not None else header + value
-        if len(value) <= _MAX_INLINE_BYTES:
-            stored = value.replace(ESCAPED_BYTE, _ESCAPE)
-        else:
-            stored, self._large[number] = _LARGE, self._large[number] | {key: value}
-            large_bytes += len(key) + len(value) + _LARGE_OVERHEAD_BYTES
-        self._pages[number] = new = b"".join((page[:start], head, stored, page[end:]))
-        if growth := _PAGE_FACTOR * (len(new) - len(page)) + large_bytes:
-            self.size += growth  # `charge`, without a call for every write
-            if (ledger := self.ledger) is not None:
-                ledger.total += growth
-                if ledger.by_prefix and self.counts_by_prefix:
-                    ledger.charge_prefix(name, growth)
-        self._changes += 1
-        if len(new) > _MAX_PAGE_BYTES:
-            self._split(number, head[2:] if old is None else b"")
+                end = page.find(_START, start + 2)
+                stored = page[start + len(head) : end]
+                if stored == _LARGE:
+                    old = self._pop_large(number, key)
+                    large_bytes = -len(key) - len(old) - _LARGE_OVERHEAD_BYTES
+                else:
+                    old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
+            value = merge(old, value) if merge and old is not None else header + value
+            if len(value) <= _MAX_INLINE_BYTES:
+                stored = value.replace(ESCAPED_BYTE, _ESCAPE)
+            else:
+                stored, self._large[number] = _LARGE, self._large[number] | {key: value}
+                large_bytes += len(key) + len(value) + _LARGE_OVERHEAD_BYTES
+            self._pages[number] = new = b"".join((page[:start], head, stored, page[end:]))
+            if growth := _PAGE_FACTOR * (len(new) - len(page)) + large_bytes:
+                self.size += growth  # `charge`, without a call for every write
+                if (ledger := self.ledger) is not None:
+                    ledger.total += growth
+                    if ledger.by_prefix and self.counts_by_prefix:
+                        ledger.charge_prefix(name, growth)
+            self._changes += 1
+            if len(new) > _MAX_PAGE_BYTES:
+                self._split(number, head[2:] if old is None else b"")
+        except MemoryError:
+            self.is_damaged = True
+            raise
         return old
 
     def pop(self, key: bytes, name: str = "") -> bytes | None:
@@ -198,17 +205,21 @@ class ByteTable(TableBacked, Account):
             return None
         end = page.find(_START, start + 2)
         stored = page[start + len(head) : end]
-        if stored == _LARGE:
-            old = self._pop_large(number, key)
-            large_bytes = len(key) + len(old) + _LARGE_OVERHEAD_BYTES
-        else:
-            old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
-        self._pages[number] = page = page[:start] + page[end:]
-        self._length -= 1
-        self.charge(name, _PAGE_FACTOR * (start - end) - large_bytes)
-        self._changes += 1
-        if len(page) < _MAX_PAGE_BYTES // 4 and self._bounds:
-            self._join(max(number - 1, 0))
+        try:
+            if stored == _LARGE:
+                old = self._pop_large(number, key)
+                large_bytes = len(key) + len(old) + _LARGE_OVERHEAD_BYTES
+            else:
+                old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
+            self._pages[number] = page = page[:start] + page[end:]
+            self._length -= 1
+            self.charge(name, _PAGE_FACTOR * (start - end) - large_bytes)
+            self._changes += 1
+            if len(page) < _MAX_PAGE_BYTES // 4 and self._bounds:
+                self._join(max(number - 1, 0))
+        except MemoryError:
+            self.is_damaged = True
+            raise
         return old
 
     def extend(self, entries: Iterable[tuple[bytes, bytes]]) -> None:

@@ -30,7 +30,7 @@ from raftify_ffi import (
     on_activation,
     query,
 )
-from raftify_ffi._apply.faults import is_node_fault
+from raftify_ffi._apply.faults import LocalFault, is_node_fault
 from raftify_ffi._apply.offline import restore_snapshot
 from raftify_ffi._capacity.admission import WorkShare
 from raftify_ffi._capacity.plan import MemoryPlan
@@ -322,14 +322,31 @@ async def test_an_interruption_undoes_the_batch_and_reaches_the_node(how, error)
     await pair.assert_equal()
 
 
-def test_running_out_of_memory_within_a_write_stops_the_node(monkeypatch):
-    def split(*arguments):
+class CatchingDesk(Desk):
+    @command
+    def rewrite(self, handling: str) -> None:
+        try:
+            self.fill(100, 100)
+            for key in list(self.notes):
+                del self.notes[key]
+        except MemoryError:
+            if handling == "raise":
+                raise
+            if handling == "refuse":
+                raise Refused("too much") from None
+
+
+@pytest.mark.parametrize("handling", ["raise", "refuse", "ignore"])
+@pytest.mark.parametrize("step", ["_split", "_join"])
+def test_running_out_of_memory_within_a_write_stops_the_node(monkeypatch, step, handling):
+    def fail_once(*arguments):
+        monkeypatch.undo()
         raise MemoryError
 
-    pair = Pair(Desk)
-    monkeypatch.setattr(ByteTable, "_split", split)
-    with pytest.raises(MemoryError):
-        pair.prepare(pair.encode(Desk.fill, 100, 100))
+    pair = Pair(CatchingDesk)
+    monkeypatch.setattr(ByteTable, step, fail_once)
+    with pytest.raises(LocalFault, match=r"cannot undo .*rewrite: .*a write to .*notes ran out of memory"):
+        pair.prepare(pair.encode(CatchingDesk.rewrite, handling))
 
 
 def test_a_call_that_no_leader_has_run_is_rejected():
