@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Refused, Replicated, command
+from raftify_ffi import Refused, Replicated, Table, command
 from raftify_ffi._replicated.definition import transactions
 from raftify_ffi._replicated.table import changes
 from raftify_ffi._replicated.table.byte_table import ByteTable
@@ -212,7 +212,10 @@ def test_a_write_that_fails_while_it_splits_a_page_is_undone(load: Load, monkeyp
 
 def test_a_node_that_runs_out_of_memory_names_the_command_and_the_way_out(monkeypatch):
     class Shop(Replicated, atomic=True):
-        sold: int = 0
+        orders: Table[int, str]
+
+        def __init__(self) -> None:
+            self.orders = Table()
 
         @command
         def recount(self) -> None:
