@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from ..._errors import InvalidArgument
 from ..codec.any_as_json import with_any_as_json
@@ -106,8 +107,10 @@ class Datastore(Replicated, atomic=True):
 
     __raftify_rules__ = _DatastoreRules()
     __raftify_format__ = DATASTORE_FORMAT
+    __raftify_retired__: ClassVar[frozenset[str]] = frozenset()
 
-    def __init_subclass__(cls, **keywords: Any) -> None:
+    def __init_subclass__(cls, *, retired: Iterable[str] = (), **keywords: Any) -> None:
+        cls.__raftify_retired__ = cls.__raftify_retired__.union(retired)
         if keywords.get("atomic"):  # a converted class may have kept `atomic=Since(2)`
             keywords["atomic"] = True
         super().__init_subclass__(**keywords)

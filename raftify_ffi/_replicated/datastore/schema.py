@@ -21,14 +21,17 @@ from ..codec.any_as_json import with_any_as_json
 from ..codec.defaults import is_constant_factory
 from ..codec.json_type import JsonType
 from ..codec.lossless import is_lossless
+from ..codec.records import class_of
 from ..codec.rows import RowEncoder
 from ..codec.type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, annotation_of, bare
 from ..context import without_node
 from ..definition.layout import Layout
+from ..definition.replicated import layout_of
 
 TABLE: Final = "Table"
-_RECORD: Final = "record"
-_VALUES: Final = "values"
+NONE: Final = "None"
+RECORD: Final = "record"
+VALUES: Final = "values"
 _VARIABLE_TUPLE: Final = "tuple..."
 
 
@@ -46,6 +49,13 @@ class Member(msgspec.Struct, omit_defaults=True):
     tag: tuple[str, Any] | None = None
     is_array: bool = False
     is_model: bool = False
+    #: The name of a record's class. Only `OwnSchema` has it, and it is never recorded.
+    class_name: str = ""
+
+    @property
+    def identity(self) -> tuple[str, bool, str]:
+        """Tells the members of a union apart, and sorts them."""
+        return self.kind, self.is_array, json.dumps(self.tag)
 
 
 class Field(msgspec.Struct, omit_defaults=True):
@@ -57,6 +67,8 @@ class Field(msgspec.Struct, omit_defaults=True):
     default: bytes | None = None
     #: Whether a `TypedDict` may lack it.
     is_optional: bool = False
+    #: Whether this release has given up the values. Only a merged schema has it, and it is never recorded.
+    is_retired: bool = False
 
     @property
     def is_table(self) -> bool:
@@ -67,6 +79,15 @@ class Schema(msgspec.Struct):
     fields: list[Field]
 
 
+class OwnSchema(msgspec.Struct):
+    """What one release declares."""
+
+    class_name: str
+    schema: Schema
+    #: The entries of `retired=`.
+    retired: frozenset[str]
+
+
 encode_schema: Final = msgpack.Encoder().encode
 decode_schema: Final = msgpack.Decoder(Schema).decode
 
@@ -74,10 +95,15 @@ decode_schema: Final = msgpack.Decoder(Schema).decode
 # ---- describing a class ----------------------------------------------------------------------------------------------
 
 
+def own_schema(cls: type[Any]) -> OwnSchema:
+    schema = schema_of(layout_of(cls), has_class_names=True)
+    return OwnSchema(cls.__name__, schema, cls.__raftify_retired__)
+
+
 @functools.lru_cache(maxsize=256)
-def schema_of(layout: Layout, *, has_defaults: bool = True) -> Schema:
+def schema_of(layout: Layout, *, has_defaults: bool = True, has_class_names: bool = False) -> Schema:
     """A default may differ between processes, as `datetime.now()` does. So only the leader records defaults."""
-    describer = _Describer(has_defaults)
+    describer = _Describer(has_defaults, has_class_names)
     fields = []
     for name, kind in sorted(layout.fields.items()):
         members = describer.members(kind.info)
@@ -90,11 +116,12 @@ def schema_of(layout: Layout, *, has_defaults: bool = True) -> Schema:
 
 
 class _Describer:
-    def __init__(self, has_defaults: bool) -> None:
+    def __init__(self, has_defaults: bool, has_class_names: bool = False) -> None:
         self._has_defaults = has_defaults
+        self._has_class_names = has_class_names
 
     def members(self, info: seen.Type) -> list[Member]:
-        found, choices = [], Member(_VALUES)
+        found, choices = [], Member(VALUES)
         for one in _flattened(info):
             if isinstance(one, seen.EnumType):
                 members: dict[str, enum.Enum] = dict(one.cls.__members__)
@@ -102,15 +129,14 @@ class _Describer:
                 choices.names |= {name: members[name].value for name in sorted(members)}
             elif isinstance(one, seen.LiteralType):
                 choices.values += [value for value in one.values if value is not None]
-                found += [Member("None")] if None in one.values else []
+                found += [Member(NONE)] if None in one.values else []
             else:
                 found.append(self._member(one))
 
         if choices.values:
-            by_text = {json.dumps(value): value for value in choices.values}
-            found.append(replace(choices, values=[by_text[text] for text in sorted(by_text)]))
-        by_order = {(one.kind, one.is_array, json.dumps(one.tag)): one for one in found}
-        return [by_order[order] for order in sorted(by_order)]
+            found.append(replace(choices, values=sorted_values(choices.values)))
+        by_identity = {one.identity: one for one in found}
+        return [by_identity[identity] for identity in sorted(by_identity)]
 
     def _member(self, info: Any) -> Member:
         if type(info) in SCALAR_NAMES:
@@ -138,7 +164,8 @@ class _Describer:
             fields.append(Field(one.encode_name, self.members(one.type), self.encoded(one.type, default), is_optional))
         if not is_array:
             fields.sort(key=lambda one: one.name)
-        return Member(_RECORD, fields=fields, tag=tag, is_array=is_array, is_model=isinstance(info, ModelType))
+        record = Member(RECORD, fields=fields, tag=tag, is_array=is_array, is_model=isinstance(info, ModelType))
+        return replace(record, class_name=class_of(info).__name__) if self._has_class_names else record
 
     def encoded(self, info: seen.Type, default: Any) -> bytes | None:
         """Returns None if there is no default, or if it is not a value of the type."""
@@ -153,6 +180,12 @@ class _Describer:
             return None
 
 
+def sorted_values(values: list[Any]) -> list[Any]:
+    """Returns each value of an enum or a `Literal` once."""
+    by_text = {json.dumps(value): value for value in values}
+    return [by_text[text] for text in sorted(by_text)]
+
+
 def _flattened(info: seen.Type) -> list[seen.Type]:
     info = bare(info)
     return [member for one in info.types for member in _flattened(one)] if isinstance(info, seen.UnionType) else [info]
@@ -164,9 +197,9 @@ def type_text(members: list[Member]) -> str:
 
 
 def _member_text(member: Member) -> str:
-    if member.kind == _VALUES:
+    if member.kind == VALUES:
         return " | ".join(map(json.dumps, member.values))
-    if member.kind == _RECORD:
+    if member.kind == RECORD:
         tag = [] if member.tag is None else [f"{member.tag[0]}={json.dumps(member.tag[1])}"]
         inner = ", ".join(tag + [f"{one.name}{'?' * one.is_optional}: {type_text(one.type)}" for one in member.fields])
         return f"({inner})" if member.is_array else f"{'model ' * member.is_model}{{{inner}}}"
