@@ -211,6 +211,10 @@ class ApplyError(RaftError):
 _MAX_REFUSAL_CHARS: Final = 4000
 _MAX_DETAILS_CHARS: Final = 3000
 
+#: The code of a datastore's call that needs something which the node's release of the application lacks.
+OTHER_RELEASE: Final = "raftify.other_release"
+_RETRYABLE_CODES: Final = ("raftify.no_state", OTHER_RELEASE)
+
 
 class Refused(ApplyError):
     """Raise this in a command to reject a request. It is an expected outcome, so it is not logged and stops no node.
@@ -319,7 +323,7 @@ class Refused(ApplyError):
     def of_the_library(self) -> Refused:
         """Marks the library's own refusals as certainly not done, and returns this refusal."""
         if self.code is not None and self.code.startswith("raftify."):
-            self.committed, self.retryable = False, self.code == "raftify.no_state"
+            self.committed, self.retryable = False, self.code in _RETRYABLE_CODES
         return self
 
 

@@ -118,7 +118,7 @@ class RemoteCaller(Caller):
         if refusal.code in _WRONG_CLASS_CODES and "class" not in learned:
             learned.add("class")
             return await self._inherited_route(route, limit)
-        if refusal.retryable and (limit is None or limit > _RETRY_DELAY_S):
+        if refusal.code == "raftify.no_state" and (limit is None or limit > _RETRY_DELAY_S):
             await asyncio.sleep(_RETRY_DELAY_S)
             return route
         return None

@@ -200,7 +200,7 @@ async def _until(timeout: float, ask: Callable[[float], Awaitable[T]]) -> T:
         try:
             return await ask(left)
         except Refused as error:
-            if not error.retryable or left <= _RETRY_DELAY_S:
+            if error.code != "raftify.no_state" or left <= _RETRY_DELAY_S:
                 raise
         await asyncio.sleep(_RETRY_DELAY_S)
 
