@@ -15,6 +15,7 @@ from ..context import without_node
 from ..definition.layout import Layout
 from ..table.field import TableType
 from ..table.typed import Table
+from .schema import Member
 
 
 class RowType(TableType):
@@ -32,6 +33,10 @@ class RowType(TableType):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return RowType, (self.where, self._written)
+
+    def for_stored(self, stored: list[Member]) -> RowType:
+        """Returns the type for rows that have this type in the merged schema."""
+        return self
 
     def encode_decoded(self, value: Any, data: bytes) -> bytes:
         try:
