@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from ..._apply.faults import LocalFault
 from ..._apply.host_faults import is_from_signal_handler
 from ..._apply.replies import text_of
 from ..._errors import QuotaExceeded, Refused
@@ -27,12 +26,14 @@ from ..definition.transactions import transactions_of
 from ..machine.dispatch import Dispatcher
 from ..machine.verdicts import checked_growth
 from ..machine.view import MachineView
+from ..table.changes import RowLimit
 from ..table.keys import decode_float, decode_text
 from ..timed import MAX_ALARMS_PER_COMMAND, Timed
 from .binding import ALARMS, Binding
 from .changes import CommandChanges, entry_too_large
 from .entries import CancelAlarm, Entry, PassTime, encode_entry
 from .quota import BatchQuota
+from .undo import Savepoint, UndoLog
 
 #: The remaining commands wait for the next batch once this one has taken this long, or has this many bytes of entries.
 MAX_BATCH_SECONDS: Final = 0.02
@@ -83,14 +84,13 @@ class BatchRun:
         self._moment: Moment = vars(machine.state)[RESERVED_ATTRIBUTE]
         self._layout = machine.interface.layout
         self._transactions = transactions_of(self._layout)
-        self._max_memory = machine.work.plan.work
+        self._row_limit = RowLimit(rows=math.inf, size=machine.work.plan.work)
         self._max_entry_bytes = machine.node_host.max_proposal_size
         self._quota = BatchQuota(machine, binding.contents.alarms, is_full=batch.full)
 
         self._ends_at = time.monotonic() + MAX_BATCH_SECONDS
         self._entry_bytes = 0
-        #: What must be undone, oldest first.
-        self._done: list[CommandChanges] = []
+        self._undo_log = UndoLog(machine.state)
         #: The encoded fields as the accepted commands have left them.
         self._fields = binding.contents.fields.copy()
 
@@ -99,6 +99,7 @@ class BatchRun:
         moment, batch = self._moment, self._batch
         committed = moment.index, moment.now
         verdicts: list[Verdict] = []
+        start = self._undo_log.savepoint()
         moment.now = batch.time
         try:
             for call, _ in batch.proposals:
@@ -109,7 +110,7 @@ class BatchRun:
         finally:
             moment._entry = None
             moment.index, moment.now = committed
-            self._undo(0)
+            self._undo_log.roll_back(start)
 
         if waiting := len(batch.proposals) - len(verdicts):
             batch.wake()
@@ -123,25 +124,25 @@ class BatchRun:
         except (Refused, QuotaExceeded) as error:
             return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
 
-        kept = len(self._done)
+        before = self._undo_log.savepoint()
         verdict: Verdict | PassTime
         try:
-            verdict = self._run_call(call)
+            verdict = self._run_call(call, before)
         except BaseException as error:  # even `SystemExit`, because a retry would stop the next leader too
             verdict = self._rejection(error)
 
         if isinstance(verdict, PassTime):
             return self._report_time(verdict)
         if not isinstance(verdict, bytes):
-            self._undo(kept)
+            self._undo_log.roll_back(before)
         return verdict
 
-    def _run_call(self, call: bytes) -> Verdict | PassTime:
+    def _run_call(self, call: bytes, before: Savepoint) -> Verdict | PassTime:
         signature, arguments = self._command_of(call)
         if signature.function is _PASS_TIME:
             return PassTime(*signature.peek(arguments))
 
-        changes, entry = self._run(signature.where, signature.run, arguments)
+        changes, entry = self._run(signature.where, signature.run, arguments, before)
         entry.command, entry.schema = self._binding.command_names[signature.function], self._schema
         data = encode_entry(entry)
         if len(data) > self._max_entry_bytes:
@@ -166,10 +167,12 @@ class BatchRun:
             raise wrong_call(f"{signature.where} handles alarms, and cannot be called")
         return signature, arguments
 
-    def _run(self, where: str, method: Callable[[Any, Any], bytes], argument: Any) -> tuple[CommandChanges, Entry]:
-        """Runs a method as a transaction. Whether it raises or not, its changes stay until `_undo`."""
-        changes = CommandChanges(where, self._state, self._max_memory)
-        self._done.append(changes)
+    def _run(
+        self, where: str, method: Callable[[Any, Any], bytes], argument: Any, before: Savepoint
+    ) -> tuple[CommandChanges, Entry]:
+        """Runs a method as a transaction. Whether it raises or not, its changes stay until they are rolled back."""
+        _, attributes = before
+        changes = CommandChanges(where, self._state, attributes, self._row_limit, self._undo_log)
         try:
             RUNNING.moment, RUNNING.changes = self._moment, changes
             result = method(self._state, argument)
@@ -216,15 +219,6 @@ class BatchRun:
                 raise
             return Rejection(f"{type(error).__qualname__}: (str() failed on this exception)", error)
 
-    def _undo(self, kept: int) -> None:
-        """Undoes all but the first `kept` commands."""
-        while len(self._done) > kept:
-            changes = self._done.pop()
-            try:
-                changes.undo(self._state.__dict__)
-            except Exception as error:
-                raise LocalFault(f"cannot undo {changes.where}: {error!r}") from error
-
     # ---- alarms ------------------------------------------------------------------------------------------------------
 
     def _report_time(self, report: PassTime) -> bytes:
@@ -240,11 +234,11 @@ class BatchRun:
         for name in self._due_alarms():
             if name in self._quota.changed_alarms:
                 continue
-            kept = len(self._done)
-            changes, effects, rejection = self._handle_alarm(name)
+            before = self._undo_log.savepoint()
+            changes, effects, rejection = self._handle_alarm(name, before)
             size = len(encode_entry(effects)) + len(name.encode()) + _CANCEL_BYTES
             if size > room and not is_first:
-                self._undo(kept)
+                self._undo_log.roll_back(before)
                 break
 
             room, is_first = room - size, False
@@ -269,11 +263,11 @@ class BatchRun:
         keys = (key for key, _ in islice(alarms._due.scan(), MAX_ALARMS_PER_COMMAND))
         return [decode_text(key[8:]) for key in keys if decode_float(key) <= alarms.passed]
 
-    def _handle_alarm(self, name: str) -> tuple[CommandChanges | None, Entry, Rejection | None]:
+    def _handle_alarm(self, name: str, before: Savepoint) -> tuple[CommandChanges | None, Entry, Rejection | None]:
         """Runs the handler. If that fails, it is undone, and the entry has no changes."""
-        where, kept = f"{type(self._state).__name__}.{ALARM_HANDLER}", len(self._done)
+        where = f"{type(self._state).__name__}.{ALARM_HANDLER}"
         try:
-            changes, effects = self._run(where, _call_handler, name)
+            changes, effects = self._run(where, _call_handler, name, before)
             if len(encode_entry(effects)) + len(name.encode()) > self._max_entry_bytes:
                 raise entry_too_large(where, self._max_entry_bytes)
         except BaseException as error:
@@ -281,7 +275,7 @@ class BatchRun:
         else:
             return changes, effects, None
 
-        self._undo(kept)
+        self._undo_log.roll_back(before)
         return None, Entry("", b"", [], {}, []), rejection
 
 

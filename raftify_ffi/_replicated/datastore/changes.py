@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import math
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -15,6 +14,7 @@ from ..table.changes import Changes, RowLimit, _TableChanges
 from ..table.field import TableBackedMapping, TableType
 from .entries import AlarmChange, TableChange
 from .row_type import RowType
+from .undo import TableWrites, UndoLog
 
 #: The memory for holding a row, besides its object and two copies of its bytes.
 _HELD_ROW_BYTES: Final = 300
@@ -42,28 +42,39 @@ def entry_too_large(where: str, limit: int) -> Refused:
 class CommandChanges(Changes):
     """Limits the memory of the decoded rows. Unlike the limit of an atomic class, it may depend on the node."""
 
-    def __init__(self, where: str, state: Any, max_memory: int) -> None:
-        super().__init__(where, state, state.__dict__.copy(), RowLimit(math.inf, max_memory))
+    _tables: dict[int, TableWrites]  # type: ignore[assignment]
+
+    def __init__(self, where: str, state: Any, fields: dict[str, Any], limit: RowLimit, undo_log: UndoLog) -> None:
+        super().__init__(where, state, fields, limit)
+        self._undo_log = undo_log
         self.alarms: list[AlarmChange] = []
         #: The bytes that the tables and fields have gained, once they have been collected.
         self.growth = 0.0
 
-        #: The size of each table before its first use, by its id.
-        self._sizes: dict[int, float] = {}
         self._expansions: dict[TableType, float] = {}
         # Even at the worst expansion, the rows before the first sample take only a part of the memory.
-        self._bytes_until_sample = max_memory // (8 * MAX_RECORD_EXPANSION)
+        self._bytes_until_sample = limit.size // (8 * MAX_RECORD_EXPANSION)
         self._last_value: object = self
 
     # ---- memory ------------------------------------------------------------------------------------------------------
 
-    def _add(self, table: TableBackedMapping[Any, Any]) -> _TableChanges:
-        self._sizes[id(table)] = table._data.size
-        return super()._add(table)
+    def _add(self, table: TableBackedMapping[Any, Any]) -> TableWrites:
+        writes = self._tables[id(table)] = TableWrites(self.where, table)
+        self._undo_log.tables.append(writes)
+        return writes
 
     def write(self, table: TableBackedMapping[Any, Any], key: bytes, value: Any) -> None:
         super().write(table, key, value)
-        if table._data.size - self._sizes[id(table)] > self._limit.size:
+        self._check_memory(self._tables[id(table)])
+
+    def before_delete(self, table: TableBackedMapping[Any, Any], key: bytes) -> None:
+        super().before_delete(table, key)
+        writes = self._tables[id(table)]
+        writes.note(key, None)
+        self._check_memory(writes)
+
+    def _check_memory(self, writes: TableWrites) -> None:
+        if writes.memory > self._limit.size:
             self.is_too_large = True
             raise self.too_large_error()
 
@@ -114,13 +125,6 @@ class CommandChanges(Changes):
             self._release_unchanged_rows()  # a row that breaks a tighter constraint can still be read
             super().commit(attributes)
 
-    def undo(self, attributes: dict[str, Any]) -> None:
-        """Writing the previous rows back does not repair a damaged table. Every command is undone, so each is checked."""
-        for changes in self._tables.values():
-            if changes.rows.is_damaged:
-                raise MemoryError(f"a write to {changes.declared.where} ran out of memory halfway")
-        super().undo(attributes)
-
     def _release_unchanged_rows(self) -> None:
         for changes in self._tables.values():
             for key, (value, unchanged, _) in list(changes.held.items()):
@@ -135,10 +139,10 @@ class CommandChanges(Changes):
             changes = self._tables.get(id(old))
             if table is old and changes is None:
                 continue
-            self.growth += table._data.size - self._sizes.get(id(old), old._data.size)
+            self.growth += table._data.size - (old._data.size if changes is None else changes.size_before)
 
             if table is old and changes is not None and changes.cleared is None:
-                if rows := _changed_rows(changes):
+                if rows := changes.changed_rows():
                     found.append(TableChange(name, False, rows))
             elif table._data.size > _MAX_TABLE_OVERHEAD * max_entry_bytes:
                 raise entry_too_large(self.where, max_entry_bytes)
@@ -160,14 +164,3 @@ class CommandChanges(Changes):
 @functools.lru_cache(maxsize=256)
 def _meter_of(declared: TableType) -> Callable[[bytes], int]:
     return value_meter(declared._value)
-
-
-def _changed_rows(changes: _TableChanges) -> dict[bytes, bytes | None]:
-    """Also forgets the rows that were only read, so that the undo skips them."""
-    rows, previous = {}, {}
-    for key, before in changes.previous.items():
-        row = changes.rows.get(key)
-        if row != before:
-            rows[key], previous[key] = row, before
-    changes.previous = previous
-    return rows

@@ -39,11 +39,7 @@ class Contents(Measured):
             table = self.tables[change.table]
             if change.is_cleared:
                 table.clear()
-            for key, row in change.rows.items():
-                if row is None:
-                    table.pop(key)
-                else:
-                    table.put(key, row)
+            write_rows(table, change.rows)
 
         for name, data in entry.fields.items():
             self.set_field(name, data)
@@ -57,6 +53,15 @@ class Contents(Measured):
                 self.alarms._set(alarm.name, alarm.seconds)
             else:
                 self.alarms._set_early(alarm.name, alarm.seconds)
+
+
+def write_rows(table: ByteTable, rows: dict[bytes, bytes | None]) -> None:
+    """None deletes a row."""
+    for key, row in rows.items():
+        if row is None:
+            table.pop(key)
+        else:
+            table.put(key, row)
 
 
 def new_alarms(moment: Moment) -> Alarms:

@@ -58,6 +58,9 @@ class _TableChanges:
         if self.cleared is None and key not in self.previous:
             self.previous[key] = self.rows.get(key)
 
+    def put(self, key: bytes, data: bytes) -> None:
+        self.rows.put(key, data)
+
     def store_rows(self) -> None:
         """Raises `TypeError` for an invalid row."""
         if not self.declared.has_mutable_rows:
@@ -66,7 +69,7 @@ class _TableChanges:
             data = self.declared.encode(value)
             if data != unchanged:
                 self.held[key] = value, data, size
-                self.rows.put(key, data)
+                self.put(key, data)
 
     def move_rows_to(self, copy: _TableChanges) -> None:
         """Makes a copy of the table hold its objects, for the rows that are still the same in both."""
@@ -145,7 +148,7 @@ class Changes:
         data = changes.declared.encode(value)
         changes.save(key)
         if held is None or data != held[1]:
-            changes.rows.put(key, data)
+            changes.put(key, data)
 
         self._release(changes, key)
         size = len(key) + len(data)
@@ -264,7 +267,10 @@ class Changes:
         """Restores the tables, and these attributes of the state."""
         for changes in self._tables.values():
             changes.undo()
+        restore_attributes(attributes, self.fields)
 
-        for name in attributes.keys() - self.fields.keys():
-            attributes.pop(name, None)
-        attributes.update(self.fields)
+
+def restore_attributes(attributes: dict[str, Any], before: dict[str, Any]) -> None:
+    for name in attributes.keys() - before.keys():
+        attributes.pop(name, None)
+    attributes.update(before)

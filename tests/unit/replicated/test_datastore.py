@@ -414,6 +414,32 @@ def test_decoded_rows_are_limited_by_the_memory_of_the_leader(monkeypatch):
         pair.call(Shop.total, 200)
 
 
+class Counters(Datastore):
+    counts: Table[int, int]
+
+    @command
+    def set(self, first: int, stop: int, value: int | None) -> None:
+        for key in range(first, stop):
+            if value is None:
+                del self.counts[key]
+            else:
+                self.counts[key] = value
+
+
+@pytest.mark.parametrize("value", [2, None])
+def test_rewritten_and_deleted_rows_count_for_the_memory_of_the_leader(monkeypatch, value):
+    pair = Pair(Counters)
+    pair.call(Counters.set, 0, 2000, 1)
+    monkeypatch.setattr(MemoryPlan, "work", 1 << 18)
+    pair.leader.work = WorkShare(pair.leader.work.plan)
+
+    with pytest.raises(Refused, match="leader's memory; page through the table"):
+        pair.call(Counters.set, 0, 2000, value)
+    assert pair.leader.state.counts == dict.fromkeys(range(2000), 1)
+    pair.call(Counters.set, 0, 500, value)
+    assert pair.state.counts.get(499) == value
+
+
 # ---- the quota -------------------------------------------------------------------------------------------------------
 
 
