@@ -102,7 +102,10 @@ class Called:
     def read(self, answer: bytes) -> Any:
         signature = self._signature()
         decode = result_reader(self._method, signature, self._version)
-        return _read(signature, decode, answer, is_outdated=self._version > self._newest.version)
+        is_outdated = self._version > self._newest.version
+        # Within one version, the decoder of a datastore's result checks for renames itself.
+        checks_renames = is_outdated or not self._interfaces.get(self._version, self._newest).is_datastore
+        return _read(signature, decode, answer, checks_renames=checks_renames, is_outdated=is_outdated)
 
     def asks_again(self, error: Refused) -> bool:
         if error.code == "raftify.version" and isinstance(error.data, dict):
@@ -130,7 +133,7 @@ class OfPart:
         return expecting(self._expected, self._data) if self._expected else self._data
 
     def read(self, answer: bytes) -> Any:
-        return _read(self._signature, self._signature.result, answer, is_outdated=False)
+        return _read(self._signature, self._signature.result, answer, checks_renames=True, is_outdated=False)
 
     def asks_again(self, error: Refused) -> bool:
         if self._expected and error.code == "raftify.wrong_call":  # releases up to 0.5.0 lack `expecting`
@@ -149,9 +152,11 @@ def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
     return RaftTimeout(f"{signature_of(method).where}: {error}{advice}", retryable=error.retryable)
 
 
-def _read(signature: Signature, decode: Callable[[bytes], Any], answer: bytes, *, is_outdated: bool) -> Any:
+def _read(
+    signature: Signature, decode: Callable[[bytes], Any], answer: bytes, *, checks_renames: bool, is_outdated: bool
+) -> Any:
     try:
-        if signature.result_kind.records:
+        if checks_renames and signature.result_kind.records:
             check_no_defaults(signature, answer, is_outdated=is_outdated)
         return decode(answer)
     except (ValueError, msgspec.MsgspecError) as error:

@@ -22,6 +22,9 @@ class EncodedCall(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 read_call: Final = msgpack.Decoder(EncodedCall).decode
 
+#: In the arguments of a datastore's call, the key of the caller's note about its release. No parameter has this name.
+NOTE_KEY: Final = "$caller"
+
 #: Precedes a command that may use the headroom above a quota, followed by one byte: the percentage that it may use.
 _HEADROOM_PREFIX: Final = b"\xc1headroom"
 #: A call of the library's query `expecting`, up to its arguments.

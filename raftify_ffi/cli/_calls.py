@@ -19,6 +19,7 @@ import msgspec
 from msgspec import inspect, json, msgpack
 
 from .._errors import ApplyError, InvalidArgument, Refused
+from .._model.call_format import NOTE_KEY
 from .._model.wrong_cluster import SQL_CLUSTER
 from .._replicated.api.classes import (
     Description,
@@ -251,6 +252,8 @@ async def _written(
     if only_query and method.kind != "query":
         raise InvalidUsage(f"{typed.name} is a command, not a query; use: raftify_cli call")
     arguments = values_of(method, typed.arguments, typed.named)
+    if method.is_of_datastore:  # the leader may run another release than the node that has described the method
+        arguments[NOTE_KEY] = method.note
     return method, _entry(description.cls, description.version, method.name, arguments, path)
 
 
@@ -272,6 +275,8 @@ def _read(method: MethodDescription, answer: bytes) -> Any:
     """Returns a result as JSON can hold it. If its type is unknown to this release, it is shown as it was sent."""
     for strict in (True, False):  # an int beyond 64 bits is the text of its digits
         with suppress(TypeError, ValueError, msgspec.MsgspecError):
+            if method.is_of_datastore:  # raises for a field of another release, which must be shown too
+                msgpack.decode(answer, type=type_of(method.result, exact_keys=True), strict=strict)
             return plain(msgpack.decode(answer, type=type_of(method.result), strict=strict))
     return plain(msgpack.decode(answer))
 
@@ -336,7 +341,7 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
     is_json_file = takes_any_json and isinstance(text, _FileText)
     text = text.removeprefix("\ufeff").strip()  # a file may have a byte order mark and a final newline
     try:
-        return _decoded(parameter, text)
+        return _decoded(method, parameter, text)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         is_meant_as_json = is_json_file or text.startswith(("[", "{"))
         if not (is_meant_as_json and takes_any_json):  # `Json` would take malformed JSON for a string
@@ -362,10 +367,10 @@ def _checked(method: MethodDescription, parameter: ParameterDescription, kind: A
         raise _invalid(method, parameter, repr(value), error) from None
 
 
-def _decoded(parameter: ParameterDescription, text: str) -> Any:
+def _decoded(method: MethodDescription, parameter: ParameterDescription, text: str) -> Any:
     """Decodes JSON. A value that was written for an earlier class version gets the defaults of the added fields."""
     try:
-        return json.decode(text, type=type_of(parameter.type, exact_keys=True))
+        return json.decode(text, type=type_of(parameter.type, exact_keys=True, optional_keys=method.is_of_datastore))
     except msgspec.ValidationError:
         for older in parameter.older_types:
             with suppress(msgspec.ValidationError):
@@ -376,7 +381,7 @@ def _decoded(parameter: ParameterDescription, text: str) -> Any:
 
 def _from_json(method: MethodDescription, parameter: ParameterDescription, text: str) -> Any:
     try:
-        return _decoded(parameter, text)
+        return _decoded(method, parameter, text)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise _invalid(method, parameter, text, error) from None
 

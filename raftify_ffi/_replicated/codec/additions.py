@@ -364,7 +364,7 @@ def _edited(data: Any, path: Path, is_array: bool, edit: Callable[[Any], None]) 
     (step, at), rest = path[0] if path and path[0][0] != IN_MODEL[0] else ("", 0), path[1:]
     try:
         if step == "values":
-            header, entries = _map_as_array(bytes(data))
+            header, entries = map_as_array(bytes(data))
         elif step in ("items", "index") or (step == "tag" and at[0] == 0) or (is_array and not step):
             entries = _read_array(data)
         else:
@@ -386,7 +386,7 @@ def _edited(data: Any, path: Path, is_array: bool, edit: Callable[[Any], None]) 
     return _encode(entries)
 
 
-def _map_as_array(data: bytes) -> tuple[bytes, list[msgspec.Raw]]:
+def map_as_array(data: bytes) -> tuple[bytes, list[msgspec.Raw]]:
     """Returns the header of an encoded map, and its keys and values in turn, still encoded."""
     if data[0] >> 4 == 0x8:
         size, count = 1, data[0] & 0xF

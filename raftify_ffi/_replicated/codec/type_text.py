@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import datetime
 import decimal
 import re
@@ -44,15 +45,16 @@ _COLLECTION_BY_NAME: Final[dict[str, Any]] = {
 _NEEDS_ESCAPE: Final = re.compile(r'["\\\x00-\x1f]')
 
 
+@dataclasses.dataclass
 class _Builder:
     """Builds the msgspec type for a parsed text."""
 
-    def __init__(self, text: str, exact_keys: bool, slow_patterns: bool, is_hashable: bool = False) -> None:
-        self._slow_patterns = slow_patterns
-        self._text = text
-        self._exact_keys = exact_keys
-        #: Whether the type is within a set's item or a dict's key.
-        self._is_hashable = is_hashable
+    _text: str
+    _exact_keys: bool
+    _optional_keys: bool
+    _slow_patterns: bool
+    #: Whether the type is within a set's item or a dict's key.
+    _is_hashable: bool = False
 
     def union(self, syntax: TypeSyntax) -> Any:
         if not syntax.text:
@@ -90,7 +92,7 @@ class _Builder:
         items = []
         for number, item in enumerate(named.items):
             is_key = number == 0 and named.name in ("set", "frozenset", "dict")
-            builder = _Builder(self._text, self._exact_keys, self._slow_patterns, is_hashable=True) if is_key else self
+            builder = dataclasses.replace(self, _is_hashable=True) if is_key else self
             items.append(... if item.text == "..." else builder.union(item))
 
         if named.name == "list" and self._is_hashable:  # the unset fields of a frozen model
@@ -100,6 +102,8 @@ class _Builder:
     def _record(self, record: Record, union_has_tags: bool) -> Any:
         fields = {name.removesuffix("?"): self.union(syntax) for name, syntax in record.fields.items()}
         optional = {name.removesuffix("?") for name in record.fields if name.endswith("?")}
+        if self._optional_keys and not record.is_ordered:
+            optional = set(fields)
         if record.tag is None and record.is_ordered:
             return tuple[tuple(fields.values())]  # type: ignore[misc]
 
@@ -142,9 +146,9 @@ def _struct(fields: dict[str, Any], optional: set[str], tag: tuple[str, Any] | N
     )
 
 
-def type_of(text: str, *, exact_keys: bool = False, slow_patterns: bool = False) -> Any:
+def type_of(text: str, *, exact_keys: bool = False, optional_keys: bool = False, slow_patterns: bool = False) -> Any:
     """Returns a msgspec type with the same encoding as the type that `text` describes. Raises `ValueError` if this
-    release cannot parse the text. With `exact_keys`, records reject unknown keys instead of dropping them. Without
-    `slow_patterns`, it leaves those to `patterns.check_slow_patterns`.
+    release cannot parse the text. With `exact_keys`, records reject unknown keys instead of dropping them. With
+    `optional_keys`, they may lack any key. Without `slow_patterns`, it leaves those to `patterns.check_slow_patterns`.
     """
-    return _Builder(text, exact_keys, slow_patterns).union(parse_type(text))
+    return _Builder(text, exact_keys, optional_keys, slow_patterns).union(parse_type(text))

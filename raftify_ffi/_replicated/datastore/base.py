@@ -11,8 +11,11 @@ from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone
 from ..definition.atomic_classes import advice_for_mutable, derives_from_kit, is_alarms
 from ..definition.class_rules import ClassRules
 from ..definition.layout import Layout
+from ..definition.methods import Method
 from ..definition.replicated import Replicated, layout_of, set_declared
+from ..definition.signature import Signature
 from ..formats import DATASTORE_FORMAT
+from .calls import across_releases
 from .row_type import RowType, field_types
 
 
@@ -22,6 +25,9 @@ class _DatastoreRules(ClassRules):
 
     def method_type(self, annotation: Any) -> Any:
         return with_any_as_json(annotation)
+
+    def method_signature(self, declared: Signature, method: Method[Any, Any, Any]) -> Signature:
+        return across_releases(declared, method)
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         _check_fields(cls.__name__, layout)

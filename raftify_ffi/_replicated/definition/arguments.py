@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping
 from functools import cache, cached_property, partial
-from typing import Any, Final, Union
+from typing import Any, Final, Protocol, Union
 
 import msgspec
 from msgspec import inspect as seen
@@ -34,8 +34,25 @@ _Parameter: Final = inspect.Parameter
 _HOOK_ADVICE: Final = "; __post_init__ runs again on each node and must leave the fields unchanged"
 
 
+class Arguments(Protocol):
+    """An `ArgumentCodec`, or the wrapper that a datastore puts around one."""
+
+    keyword_only: tuple[str, ...]
+    is_ambiguous: bool
+    #: What each call says about the caller's release, in encoded form. Only a datastore's calls have that.
+    note: bytes
+
+    def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes: ...
+
+    def peek(self, data: msgspec.Raw) -> tuple[Any, ...]: ...
+
+    def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]: ...
+
+
 class ArgumentCodec:
     """The codec of one method's arguments. All class versions share it, and convert the bytes (`codec/additions.py`)."""
+
+    note = b""
 
     def __init__(self, signature: inspect.Signature, kinds: Mapping[str, Kind]) -> None:
         _, *parameters = signature.parameters.values()

@@ -7,6 +7,8 @@ from typing import Any
 from ..table.field import TableType
 from .atomic_classes import check_atomic_fields
 from .layout import Layout
+from .methods import Method
+from .signature import Signature
 
 
 class ClassRules:
@@ -18,6 +20,10 @@ class ClassRules:
     def method_type(self, annotation: Any) -> Any:
         """Returns the type to use for an argument or a result."""
         return annotation
+
+    def method_signature(self, declared: Signature, method: Method[Any, Any, Any]) -> Signature:
+        """Returns the signature to use for a method's calls."""
+        return declared
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         """Raises `TypeError` if the class cannot have these fields or markers."""

@@ -44,6 +44,12 @@ class MethodDescription(msgspec.Struct, omit_defaults=True):
     parameters: list[ParameterDescription]
     #: The type of the result as text.
     result: str
+    #: For a datastore: the value to send as the argument `$caller`.
+    note: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def is_of_datastore(self) -> bool:
+        return self.note is not msgspec.UNSET
 
     def __str__(self) -> str:
         shown = [f"{one.name}: {one.type}" for one in self.parameters]
@@ -66,6 +72,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     zone_format: int = 0
     #: Whether it removes a field with times, or turns it into a table. Only then does an older member prevent it.
     replaces_times: bool = False
+    #: Whether the nodes fill in the arguments and fields that a call omits.
+    is_datastore: bool = msgspec.field(name="datastore", default=False)
 
 
 def base_names(cls: type[Any]) -> list[str]:
@@ -110,9 +118,8 @@ def _for_queries(signature: Signature, version: int) -> Signature:
 def description_of(interface: Interface) -> Description:
     """Describes one version. A node also sends this in reply to the `interface` query."""
     commands = _public_commands(interface.layout, interface, "")
-    return Description(
-        interface.name, interface.version, _methods(commands, queries_of(interface)), base_names(interface.cls)
-    )
+    methods, bases = _methods(commands, queries_of(interface)), base_names(interface.cls)
+    return Description(interface.name, interface.version, methods, bases, is_datastore=interface.is_datastore)
 
 
 def description_of_part(interface: Interface, part: Part) -> Description:
@@ -138,7 +145,8 @@ def _methods(commands: dict[str, Signature], queries: dict[str, Signature]) -> l
 
 def describe_method(name: str, kind: Literal["command", "query"], signature: Signature) -> MethodDescription:
     parameters = [_describe_parameter(one, signature.kinds[one.name]) for one in signature.parameters.values()]
-    return MethodDescription(name, kind, parameters, signature.result_kind.text)
+    note = msgspec.Raw(signature.note) if signature.note else msgspec.UNSET
+    return MethodDescription(name, kind, parameters, signature.result_kind.text, note)
 
 
 def _describe_parameter(parameter: inspect.Parameter, kind: Kind) -> ParameterDescription:

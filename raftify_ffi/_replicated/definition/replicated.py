@@ -110,6 +110,7 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
         signature = Signature.declare(
             f"{cls.__name__}.{attribute}", cls.__raftify__.name, method.function, hints, frees_space
         )
+        signature = cls.__raftify_rules__.method_signature(signature, method)
         method.signature = method.signature or signature  # another thread may have finished first
     return method.signature
 

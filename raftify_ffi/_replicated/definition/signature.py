@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
-from ..._errors import InvalidArgument, Refused
+from ..._errors import OTHER_RELEASE, InvalidArgument, Refused
 from ..._util.blame import blame
 from ..codec.added_values import AddedValue, find_value
 from ..codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
@@ -24,7 +24,7 @@ from ..codec.result_encoder import ResultEncoder
 from ..codec.type_info import ModelType, repeats
 from ..codec.values import Codec
 from ..context import RUNNING
-from .arguments import ArgumentCodec
+from .arguments import ArgumentCodec, Arguments
 from .query_check import QueryCheck
 
 _encode: Final = msgpack.Encoder().encode
@@ -69,7 +69,7 @@ class Signature:
     added_values: tuple[AddedValue, ...]
     #: The versions that added something to the arguments or the result.
     marks: frozenset[int]
-    _arguments: ArgumentCodec
+    _arguments: Arguments
     _answer: Callable[..., bytes]
     _may_return_none: bool
     _query_check: QueryCheck
@@ -141,6 +141,11 @@ class Signature:
     def text(self) -> str:
         """The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter."""
         return f"({', '.join(sorted(self._typed_names()))}) -> {self.result_kind.text}"
+
+    @property
+    def note(self) -> bytes:
+        """What a datastore's calls say about the caller's release, in encoded form. Empty for other classes."""
+        return self._arguments.note
 
     @property
     def repeats_models(self) -> bool:
@@ -358,3 +363,12 @@ def analyze_type_of(where: str, annotation: Any, *, is_argument: bool = False) -
 def wrong_call(text: str) -> Refused:
     """Returns the refusal of a call that is malformed, or that does not match the class."""
     return Refused(text, code="raftify.wrong_call")
+
+
+def other_release(where: str, reason: str) -> Refused:
+    """Returns the refusal of a datastore's call that does not fit this node's release. `reason` starts with a verb."""
+    text = (
+        f"{where} was not run, because the node's release {reason}; change the call, or retry it once the caller and "
+        "the nodes run the same release"
+    )
+    return Refused(text, code=OTHER_RELEASE).of_the_library()

@@ -44,8 +44,8 @@ class Pair:
         """The follower's object, which has only seen the entries."""
         return self.follower.state
 
-    def encode(self, method: Any, *arguments: Any) -> bytes:
-        return self.leader.interface.beginning(method.name) + signature_of(method).write(arguments, {})
+    def encode(self, method: Any, /, *arguments: Any, **named: Any) -> bytes:
+        return self.leader.interface.beginning(method.name) + signature_of(method).write(arguments, named)
 
     def prepare(self, *calls: bytes, is_full: bool = False) -> list[Verdict]:
         proposals = [Proposal(call, None) for call in calls]
@@ -69,9 +69,9 @@ class Pair:
             verdicts += [self.apply(one) if isinstance(one, bytes) else one for one in decided]
         return verdicts
 
-    def call(self, method: Any, *arguments: Any) -> Any:
+    def call(self, method: Any, /, *arguments: Any, **named: Any) -> Any:
         """Returns the result, or raises what a caller would get."""
-        (outcome,) = self.commit(self.encode(method, *arguments))
+        (outcome,) = self.commit(self.encode(method, *arguments, **named))
         if isinstance(outcome, Refused):
             raise apply_error(outcome.to_text(), committed=False)
         if isinstance(outcome, Exception):
