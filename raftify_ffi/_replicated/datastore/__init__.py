@@ -3,6 +3,8 @@
 - `base.py`: `Datastore`, and the rules for its definition. `row_type.py`: how it encodes rows and fields.
 - `batch.py`: runs the commands of a batch on the leader. `changes.py`: what one of them has changed. `quota.py`: whether
   that fits. `undo.py`: takes the changes back.
+- `calls.py`: calls and results between releases. `call_shapes.py`: the types of a method. `call_notes.py`: what a caller
+  says about its release. `call_conversion.py`: the conversion.
 - `entries.py`: the format of a log entry. `display.py`: its summary.
 - `contents.py`: the stored state, to which every node applies the entries.
 - `schema.py`: the types that the state records. `snapshots.py` and `digests.py`: writing, reading and hashing the state.

@@ -1,6 +1,7 @@
 """Nodes, clients and the CLI call a datastore whose nodes run two releases."""
 
 import asyncio
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -74,8 +75,8 @@ NEW = load(
 )
 
 
-@pytest.fixture
-async def cluster(tmp_path):
+@asynccontextmanager
+async def mixed_cluster(tmp_path):
     """Node 1 leads with the old release, and node 2 has the new one."""
     async with Cluster(lambda node_id: NEW.Desk() if node_id == 2 else OLD.Desk(), tmp_path) as cluster:
         await lead(cluster, 1)
@@ -95,69 +96,74 @@ async def assert_refused(call, reason):
     assert (caught.value.code, caught.value.committed, caught.value.retryable) == ("raftify.other_release", False, True)
 
 
-async def test_a_release_is_tried_by_transferring_the_leadership_to_it_and_back(cluster):
-    old, new = cluster[1].raft, cluster[2].raft
+async def test_a_release_is_tried_by_transferring_the_leadership_to_it_and_back(tmp_path):
+    async with mixed_cluster(tmp_path) as cluster:
+        old, new = cluster[1].raft, cluster[2].raft
 
-    assert await new.call(NEW.Desk.add, NEW.Note(text="a"), times=2) == NEW.Receipt(1)
-    await assert_refused(new.call(NEW.Desk.add, NEW.Note(text="b"), "-"), "does not know the argument `prefix`")
-    await assert_refused(new.call(NEW.Desk.add, NEW.Note(text="b", is_loud=True)), "the field `note.is_loud`")
-    await assert_refused(new.call(NEW.Desk.clear), "has no such command")
-    assert await new.call(NEW.Desk.count) == 1  # a node answers its own queries
+        assert await new.call(NEW.Desk.add, NEW.Note(text="a"), times=2) == NEW.Receipt(1)
+        await assert_refused(new.call(NEW.Desk.add, NEW.Note(text="b"), "-"), "does not know the argument `prefix`")
+        await assert_refused(new.call(NEW.Desk.add, NEW.Note(text="b", is_loud=True)), "the field `note.is_loud`")
+        await assert_refused(new.call(NEW.Desk.clear), "has no such command")
+        assert await new.call(NEW.Desk.count) == 1  # a node answers its own queries
 
-    await lead(cluster, 2)
-    assert await new.call(NEW.Desk.add, NEW.Note(text="b", is_loud=True), "-") == NEW.Receipt(2, release="new")
-    assert await old.call(OLD.Desk.add, OLD.Note(text="c"), 3) == OLD.Receipt(3)
-    with pytest.raises(ResultLost, match=r"does not know the value 'urgent' of `return\.state`") as caught:
-        await old.call(OLD.Desk.add, OLD.Note(text="d!"))
-    assert caught.value.committed
+        await lead(cluster, 2)
+        assert await new.call(NEW.Desk.add, NEW.Note(text="b", is_loud=True), "-") == NEW.Receipt(2, release="new")
+        assert await old.call(OLD.Desk.add, OLD.Note(text="c"), 3) == OLD.Receipt(3)
+        with pytest.raises(ResultLost, match=r"does not know the value 'urgent' of `return\.state`") as caught:
+            await old.call(OLD.Desk.add, OLD.Note(text="d!"))
+        assert caught.value.committed
 
-    await lead(cluster, 1)
-    await assert_refused(new.call(NEW.Desk.clear), "has no such command")
-    assert await old.call(OLD.Desk.contents) == ["aa", "-B", "ccc", "d!"]
-    assert not (await old.verify()).differences
-
-
-async def test_concurrent_commands_keep_their_order_if_the_leader_lacks_only_the_defaults_of_some(cluster):
-    async with RaftServiceClient.connect(cluster.addrs[1]) as client:
-        for caller in (client, cluster[2].raft):
-            releases = [NEW, OLD if caller is client else NEW] * 50
-            calls = (caller.call(one.Desk.add, one.Note(text=f"{number} ")) for number, one in enumerate(releases))
-            await asyncio.gather(*calls)
-
-    assert await cluster.call(OLD.Desk.contents) == [f"{number} " for number in range(100)] * 2
+        await lead(cluster, 1)
+        await assert_refused(new.call(NEW.Desk.clear), "has no such command")
+        assert await old.call(OLD.Desk.contents) == ["aa", "-B", "ccc", "d!"]
+        assert not (await old.verify()).differences
 
 
-async def test_clients_query_and_watch_the_nodes_of_another_release(cluster):
-    async with RaftServiceClient.connect(cluster.addrs[1]) as client:
-        watch = client.watch(NEW.Desk.last)
-        assert await anext(watch) == await client.call(NEW.Desk.last) == NEW.Receipt(0)
-        await assert_refused(client.call(NEW.Desk.last, 5), "does not know the argument `offset`")
-        await assert_refused(client.call(NEW.Desk.count), "has no such query")
-        await assert_refused(anext(client.watch(NEW.Desk.count)), "has no such query")
-        await assert_refused(client.call(NEW.Desk.clear), "has no such command")
-        await client.call(NEW.Desk.add, NEW.Note(text="a"))
-        assert await anext(watch) == NEW.Receipt(1)
+async def test_concurrent_commands_keep_their_order_if_the_leader_lacks_only_the_defaults_of_some(tmp_path):
+    async with mixed_cluster(tmp_path) as cluster:
+        async with RaftServiceClient.connect(cluster.addrs[1]) as client:
+            for caller in (client, cluster[2].raft):
+                releases = [NEW, OLD if caller is client else NEW] * 50
+                calls = (caller.call(one.Desk.add, one.Note(text=f"{number} ")) for number, one in enumerate(releases))
+                await asyncio.gather(*calls)
 
-    await lead(cluster, 2)
-    async with RaftServiceClient.connect(cluster.addrs[2]) as client:
-        watch = client.watch(OLD.Desk.last)
-        assert await anext(watch) == await client.call(OLD.Desk.last) == OLD.Receipt(1)
-        await client.call(NEW.Desk.add, NEW.Note(text="b!"))
-        await assert_refused(client.call(OLD.Desk.last), "does not know the value 'urgent'")
-        await assert_refused(anext(watch), "does not know the value 'urgent'")
-
-        await client.call(NEW.Desk.clear)
-        assert await anext(watch) == OLD.Receipt(0)
+        assert await cluster.call(OLD.Desk.contents) == [f"{number} " for number in range(100)] * 2
 
 
-async def test_a_blocking_client_calls_another_release(cluster):
-    def use_client():
-        with connect_blocking(cluster.addrs[1]) as client:
-            assert client.call(NEW.Desk.add, NEW.Note(text="a")) == NEW.Receipt(1)
-            assert next(client.watch(NEW.Desk.last)) == NEW.Receipt(1)
-            client.call(NEW.Desk.add, NEW.Note(text="b"), "-")
+async def test_clients_query_and_watch_the_nodes_of_another_release(tmp_path):
+    async with mixed_cluster(tmp_path) as cluster:
+        async with RaftServiceClient.connect(cluster.addrs[1]) as client:
+            watch = client.watch(NEW.Desk.last)
+            assert await anext(watch) == await client.call(NEW.Desk.last) == NEW.Receipt(0)
+            await assert_refused(client.call(NEW.Desk.last, 5), "does not know the argument `offset`")
+            await assert_refused(client.call(NEW.Desk.count), "has no such query")
+            await assert_refused(anext(client.watch(NEW.Desk.count)), "has no such query")
+            await assert_refused(client.call(NEW.Desk.clear), "has no such command")
+            await client.call(NEW.Desk.add, NEW.Note(text="a"))
+            assert await anext(watch) == NEW.Receipt(1)
 
-    await assert_refused(asyncio.to_thread(use_client), "does not know the argument `prefix`")
+        await lead(cluster, 2)
+        async with RaftServiceClient.connect(cluster.addrs[2]) as client:
+            watch = client.watch(OLD.Desk.last)
+            assert await anext(watch) == await client.call(OLD.Desk.last) == OLD.Receipt(1)
+            await client.call(NEW.Desk.add, NEW.Note(text="b!"))
+            await assert_refused(client.call(OLD.Desk.last), "does not know the value 'urgent'")
+            await assert_refused(anext(watch), "does not know the value 'urgent'")
+
+            await client.call(NEW.Desk.clear)
+            assert await anext(watch) == OLD.Receipt(0)
+
+
+async def test_a_blocking_client_calls_another_release(tmp_path):
+    async with mixed_cluster(tmp_path) as cluster:
+
+        def use_client():
+            with connect_blocking(cluster.addrs[1]) as client:
+                assert client.call(NEW.Desk.add, NEW.Note(text="a")) == NEW.Receipt(1)
+                assert next(client.watch(NEW.Desk.last)) == NEW.Receipt(1)
+                client.call(NEW.Desk.add, NEW.Note(text="b"), "-")
+
+        await assert_refused(asyncio.to_thread(use_client), "does not know the argument `prefix`")
 
 
 async def test_a_client_that_knows_only_a_base_class_may_have_another_release_of_it(tmp_path):
@@ -178,15 +184,17 @@ async def test_a_client_that_knows_only_a_base_class_may_have_another_release_of
         await assert_refused(client.call(new.Counter.add, 2, "gift"), "does not know the argument `reason`")
 
 
-async def test_the_cli_calls_a_leader_of_another_release_than_the_node_that_it_asks(cluster, tmp_path):
-    async def cli(node_id, *arguments):
-        return await asyncio.to_thread(raftify_cli, tmp_path, "call", cluster.addrs[node_id], *arguments)
+async def test_the_cli_calls_a_leader_of_another_release_than_the_node_that_it_asks(tmp_path):
+    async with mixed_cluster(tmp_path) as cluster:
 
-    assert answer(await cli(2, "add", '{"text": "a"}')) == {"number": 1, "state": "stored"}
-    refused = await cli(2, "add", '{"text": "a"}', "+")
-    assert refused.returncode
-    assert "does not know the argument `prefix`" in refused.stderr
+        async def cli(node_id, *arguments):
+            return await asyncio.to_thread(raftify_cli, tmp_path, "call", cluster.addrs[node_id], *arguments)
 
-    await lead(cluster, 2)
-    assert answer(await cli(1, "add", '{"text": "b"}', "2")) == {"number": 2, "state": "stored", "release": "new"}
-    assert answer(await cli(2, "contents")) == ["a", "bb"]
+        assert answer(await cli(2, "add", '{"text": "a"}')) == {"number": 1, "state": "stored"}
+        refused = await cli(2, "add", '{"text": "a"}', "+")
+        assert refused.returncode
+        assert "does not know the argument `prefix`" in refused.stderr
+
+        await lead(cluster, 2)
+        assert answer(await cli(1, "add", '{"text": "b"}', "2")) == {"number": 2, "state": "stored", "release": "new"}
+        assert answer(await cli(2, "contents")) == ["a", "bb"]
