@@ -77,7 +77,7 @@ async def _wait_until_ready(caller: NodeCaller, node: RunningNode, limit: float 
                 raise _not_ready(node, limit, RaftTimeout(str(error))) from error
             continue
 
-        node.caught_up = True
+        node.note_caught_up()
         return
 
 

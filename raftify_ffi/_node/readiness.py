@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from .._errors import RaftError, Removed
+from .._errors import RaftError, Removed, WrongDirectory
 from .._ffi.node import NativeNode
 from .._model.background import CLOSED
 from .running import RunningNode
@@ -28,4 +28,7 @@ async def watch_readiness(node: RunningNode, wait_for_state: Callable[[], Awaita
             await asyncio.sleep(_RETRY_DELAY_S)
             continue
         await wait_for_state()
-        node.caught_up = True
+        try:
+            node.note_caught_up()
+        except WrongDirectory:  # the node is stopping
+            return

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any, ParamSpec
 
@@ -59,6 +59,8 @@ class RunningNode:
         self.started: Latch[RaftError | None] = Latch()
         #: Whether the store has caught up with the commit index at some point since startup.
         self.caught_up = False
+        #: Called just before that. It stops the node, and raises `WrongDirectory`, if the release does not fit the state.
+        self.check_before_ready: Callable[[], None] = lambda: None
         #: Whether the engine has ever held this node back. If not, `stale_read` need not read the status.
         self.was_held_back = False
         self.stop = StopState()
@@ -198,6 +200,10 @@ class RunningNode:
             except Closed:
                 pass
         return self._final_status or Status(self.node_id, self.addr, Role.STOPPED)
+
+    def note_caught_up(self) -> None:
+        self.check_before_ready()
+        self.caught_up = True
 
     def is_ready(self) -> bool:
         return self.caught_up and not self.has_invalid_state()

@@ -13,7 +13,7 @@ from .._checks.releases.hashing.fingerprint import fingerprint_of
 from .._checks.releases.migrated_calls import failing_calls
 from .._checks.releases.release import Release, release_of
 from .._checks.releases.source_reader import source_digests_of
-from .._replicated.api.nodes import Schema, schema_of
+from .._replicated.api.nodes import OwnSchema, own_schema
 from .._util.imported_files import globals_of
 from .._util.module_origins import is_application
 from ._alone import Alone
@@ -43,7 +43,7 @@ class Described(msgspec.Struct):
     #: By the version of an older class, the methods that fail while it is active, each with its message.
     failing_calls: dict[int, dict[str, str]] = {}
     #: The stored types of the versions that are datastores.
-    stored_types: dict[int, Schema] = {}
+    stored_types: dict[int, OwnSchema] = {}
 
 
 async def describe(factory: Callable[[], Any], request: Describe) -> Described:
@@ -70,7 +70,7 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
         warnings=alone.warnings(),
         query_warnings=machine.query_warnings(),
         failing_calls=failing_calls(machine.declared),
-        stored_types={number: schema_of(one.layout) for number, one in machine.declared.items() if one.is_datastore},
+        stored_types={number: own_schema(one.cls) for number, one in machine.declared.items() if one.is_datastore},
     )
 
 

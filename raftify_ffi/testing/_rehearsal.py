@@ -16,7 +16,7 @@ from .._bridge.recording import Recording, recorded
 from .._checks.releases.comparison import Comparison
 from .._checks.releases.policy import Policy, Verdict
 from .._checks.releases.release import Release
-from .._replicated.api.nodes import Change, differences
+from .._replicated.api.nodes import Change, as_recorded, merge
 from .._replicated.api.stored import changes_of, shown
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
@@ -173,9 +173,8 @@ def _changes_of_stored_types(new: Described, old: Described, active: int) -> lis
     """Returns why a datastore would not start on the data of the previous release."""
     if new.release is None or active not in new.stored_types.keys() & old.stored_types.keys():
         return []
-    found = differences(
-        new.release.schemas[active].name, old.stored_types[active].fields, new.stored_types[active].fields
-    )
+    merged = merge(as_recorded(old.stored_types[active].schema), new.stored_types[active])
+    found = [one.text for one in merged.differences if one.prevents_start]
     return [Change(text, f"keep the previous class, and write `version={active + 1}, before=…`") for text in found]
 
 

@@ -72,6 +72,9 @@ class ClassHost(MachineHost):
         if self._node.applier is not None:
             self._node.applier.tracebacks.report("a command", error, "Its changes were undone")
 
+    def report_schema_conflict(self, text: str) -> None:
+        self._reports.set_notice("schema", text, is_alarm=True)
+
     def note_running_batch(self) -> None:
         self._batches += 1
         with suppress(RaftError):  # the node has stopped

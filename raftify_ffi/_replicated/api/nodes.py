@@ -1,8 +1,10 @@
 """What runs a class, for nodes and the testing tools."""
 
 from ..datastore.batch import Rejection
-from ..datastore.machine import new_machine
-from ..datastore.schema import Schema, differences, schema_of
+from ..datastore.machine import DatastoreMachine, new_machine
+from ..datastore.merging import as_recorded, merge
+from ..datastore.schema import OwnSchema, own_schema
+from ..datastore.stored_schemas import StoredSchemas, stored_schemas
 from ..machine.checkpoints import ReplayChecks
 from ..machine.code_checks import CodeChecks
 from ..machine.host import MachineHost
@@ -17,15 +19,19 @@ __all__ = [
     "TIME_SHARE",
     "Change",
     "CodeChecks",
+    "DatastoreMachine",
     "Machine",
     "MachineHost",
+    "OwnSchema",
     "Rejection",
     "ReplayChecks",
-    "Schema",
+    "StoredSchemas",
     "answer_local_query",
-    "differences",
+    "as_recorded",
     "inactive_fields",
+    "merge",
     "needs_carry_over",
     "new_machine",
-    "schema_of",
+    "own_schema",
+    "stored_schemas",
 ]

@@ -8,6 +8,10 @@
 - `entries.py`: the format of a log entry. `display.py`: its summary.
 - `contents.py`: the stored state, to which every node applies the entries.
 - `schema.py`: the types that the state records. `snapshots.py` and `digests.py`: writing, reading and hashing the state.
+  `stored_schemas.py`: finds the schemas in a node's directory.
+- `merging.py`: compares a release with the schema. `compatibility.py`: what the release may do as a result. `retired.py`:
+  the keyword `retired=`. `advice.py` and `migration_source.py`: the errors.
+- `versions.py`: the hashes of versions. `migration.py`: stores the result of a migration.
 - `binding.py`: lets the application's object read that state, and rejects writes outside of commands.
 - `machine.py`: the store that joins these parts.
 

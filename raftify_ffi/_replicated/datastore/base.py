@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from ..._errors import InvalidArgument
@@ -16,7 +16,9 @@ from ..definition.replicated import Replicated, layout_of, set_declared
 from ..definition.signature import Signature
 from ..formats import DATASTORE_FORMAT
 from .calls import across_releases
+from .retired import check_retired, checked_entries
 from .row_type import RowType, field_types
+from .schema import schema_of
 
 
 class _DatastoreRules(ClassRules):
@@ -32,6 +34,8 @@ class _DatastoreRules(ClassRules):
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         _check_fields(cls.__name__, layout)
         _check_markers(cls.__name__, cls.__raftify__.version, layout)
+        if entries := vars(cls).get("__raftify_own_retired__"):
+            check_retired(cls.__name__, entries, schema_of(layout, has_class_names=True))
 
     def check_migrated(self, state: Any) -> None:
         for name, declared in field_types(type(state).__name__, layout_of(type(state))).items():
@@ -96,6 +100,12 @@ class Datastore(Replicated, atomic=True):
     Fields are tables, which start empty, or immutable values. Each command is a transaction: a row that it changes in
     place is stored, and an exception rejects the call and changes nothing. Only a command can write.
 
+    To deploy changed code, a new table, or a new field with a constant default, restart the nodes. The `class` statement
+    takes the keywords `name=`, `version=`, `before=` and `activate=` of `Replicated`, and one of its own:
+
+    - `retired=["old_table", "User.nick"]`: the tables and fields that you have removed, and whose values you give up.
+      Without it, a release that removes one and adds another does not start, because that may be a rename.
+
     Example:
         ```python
         class Desk(Datastore):
@@ -113,10 +123,15 @@ class Datastore(Replicated, atomic=True):
 
     __raftify_rules__ = _DatastoreRules()
     __raftify_format__ = DATASTORE_FORMAT
+    #: The entries of `retired=`, with and without the inherited ones.
     __raftify_retired__: ClassVar[frozenset[str]] = frozenset()
+    __raftify_own_retired__: ClassVar[frozenset[str]]
 
-    def __init_subclass__(cls, *, retired: Iterable[str] = (), **keywords: Any) -> None:
-        cls.__raftify_retired__ = cls.__raftify_retired__.union(retired)
+    def __init_subclass__(cls, *, retired: Collection[str] = (), **keywords: Any) -> None:
+        cls.__raftify_own_retired__ = checked_entries(cls.__name__, retired)
+        inherited = [getattr(base, "__raftify_retired__", ()) for base in cls.__bases__]
+        cls.__raftify_retired__ = cls.__raftify_own_retired__.union(*inherited)
+
         if keywords.get("atomic"):  # a converted class may have kept `atomic=Since(2)`
             keywords["atomic"] = True
         super().__init_subclass__(**keywords)

@@ -11,8 +11,9 @@ import inspect
 import operator
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from ..._errors import OTHER_RELEASE, Refused
 from ..._ffi.durations import Duration
 from ..codec.additions import Default, fill
 from ..codec.records import FieldWrapper
@@ -26,6 +27,7 @@ from .base import read_only_error
 from .contents import Contents, copied_alarms
 from .entries import AlarmChange, CancelAlarm, SetAlarm, SetEarlyAlarm
 from .row_type import RowType, field_types
+from .schema import Field, Schema
 
 ALARMS: Final = "alarms"
 _MISSING: Final[Any] = object()
@@ -35,26 +37,68 @@ class Binding:
     """Keeps the attributes of one object up to date."""
 
     def __init__(self, state: Any, layout: Layout, contents: Contents) -> None:
+        """The object has none of the contents until `use_schema` is called."""
         self.contents = contents
-        self.field_types = field_types(type(state).__name__, layout)
+        #: The types of the usable fields that are not tables.
+        self.field_types: dict[str, RowType] = {}
         #: The name of each command in the log, by its function.
         self.command_names = {signature.function: name for name, signature in layout.commands.items()}
         self._state = state
         self._layout = layout
         self._moment: Moment = vars(state)[RESERVED_ATTRIBUTE]
+        self._tables: dict[str, _GuardedTable] = {}
+        #: The encoded values of the fields that no leader has recorded yet.
+        self._defaults: dict[str, bytes] = {}
 
-        attributes = {name: self._shown(name, data) for name, data in contents.fields.items()}
-        for name, declared in layout.tables.items():
-            attributes[name] = _GuardedTable(contents.tables[name], declared, self._moment)
         if ALARMS in layout.parts:
-            attributes[ALARMS] = _GuardedAlarms(f"{type(state).__name__}.{ALARMS}", contents.alarms)
-        vars(state).update(attributes)
+            vars(state)[ALARMS] = _GuardedAlarms(f"{type(state).__name__}.{ALARMS}", contents.alarms)
+
+    def use_schema(self, merged: Schema, unusable: dict[str, str]) -> None:
+        """Sets every field of the object. `unusable` has the error for each one that calls must not use."""
+        self.field_types, self._defaults = {}, {}
+        attributes = {name: self._unusable(name, text) for name, text in unusable.items()}
+
+        for field in merged.fields:
+            if field.name in unusable or field.name not in self._layout.fields:
+                continue
+            attributes[field.name] = self._table(field) if field.is_table else self._value(field)
+        vars(self._state).update(attributes)
+
+    def _unusable(self, name: str, text: str) -> Any:
+        self._add_descriptor(name)
+        return _UnusableField(text)
+
+    def _table(self, field: Field) -> _GuardedTable:
+        """A table that is not recorded yet has empty rows of its own, which only a batch changes."""
+        rows = self.contents.tables.get(field.name)
+        rows = ByteTable() if rows is None else rows
+        declared = cast(RowType, self._layout.tables[field.name]).for_stored(field.type[0].items[1])
+
+        # The application may hold the previous object.
+        table = self._tables.setdefault(field.name, _GuardedTable(rows, declared, self._moment))
+        table._data, table.declared = rows, declared
+        return table
+
+    def _value(self, field: Field) -> Any:
+        own = field_types(type(self._state).__name__, self._layout)[field.name]
+        self.field_types[field.name] = own.for_stored(field.type)
+
+        data = self.contents.fields.get(field.name)
+        if data is None:
+            assert field.default is not None  # otherwise it is unusable
+            data = self._defaults[field.name] = field.default
+        return self._shown(field.name, data)
+
+    def encoded_fields(self) -> dict[str, bytes]:
+        """Returns a new dict with the fields that are not tables, including those that are not recorded yet."""
+        return self._defaults | self.contents.fields
 
     def show_fields(self, fields: dict[str, bytes]) -> None:
         """Called when an entry has changed fields that are not tables."""
         attributes = self._state.__dict__
         for name, data in fields.items():
-            attributes[name] = self._shown(name, data)
+            if name in self.field_types:
+                attributes[name] = self._shown(name, data)
 
     def _shown(self, name: str, data: bytes) -> Any:
         """Postpones decoding a value if that runs the application's code, or fails."""
@@ -64,19 +108,23 @@ class Binding:
             with suppress(Exception):  # such as a time zone that this machine lacks
                 return declared.decode(data)
 
+        self._add_descriptor(name)
+        return _EncodedValue(declared, data)
+
+    def _add_descriptor(self, name: str) -> None:
         cls = type(self._state)
         if not isinstance(vars(cls).get(name), _DecodingField):
             setattr(cls, name, _DecodingField(name, inspect.getattr_static(cls, name, _MISSING)))
-        return _EncodedValue(declared, data)
 
     def guard_table(self, name: str) -> None:
         """Called after a command that has assigned an ordinary table. Undoing that command also undoes this."""
         attributes = self._state.__dict__
-        attributes[name] = _GuardedTable(copy.copy(attributes[name]._data), self._layout.tables[name], self._moment)
+        attributes[name] = _GuardedTable(copy.copy(attributes[name]._data), self._tables[name]._type, self._moment)
 
     def release(self) -> None:
         """Gives the object ordinary copies of the contents, which a migration may change."""
-        attributes = {name: self.field_types[name].decode(data) for name, data in self.contents.fields.items()}
+        encoded = self.encoded_fields()
+        attributes = {name: declared.decode(encoded[name]) for name, declared in self.field_types.items()}
         for name in self._layout.tables:
             attributes[name] = copy.copy(vars(self._state)[name])
         if ALARMS in self._layout.parts:
@@ -183,7 +231,7 @@ class _GuardedAlarms:
         return f"<Alarms passed={self._alarms.passed} fresh={self._alarms.fresh} times={self._alarms.times}>"
 
 
-# ---- fields that are decoded on first use ----------------------------------------------------------------------------
+# ---- fields that are decoded on first use, or unusable ---------------------------------------------------------------
 
 
 class _EncodedValue:
@@ -205,6 +253,19 @@ class _EncodedValue:
         return repr(self.value())
 
 
+class _UnusableField:
+    """Stands in for a table or a field whose recorded type conflicts with this release's."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    def error(self) -> Refused:
+        return Refused(self._text, code=OTHER_RELEASE)
+
+    def __repr__(self) -> str:
+        return f"<{self._text}>"
+
+
 class _DecodingField(FieldWrapper):
     def __init__(self, name: str, replaced: Any) -> None:
         self._name = name
@@ -214,9 +275,13 @@ class _DecodingField(FieldWrapper):
         value = self.replaced if state is None else vars(state).get(self._name, self.replaced)
         if value is _MISSING:
             raise AttributeError(self._name)
+        if type(value) is _UnusableField:
+            raise value.error()
         return value.value() if type(value) is _EncodedValue else value
 
     def __set__(self, state: Any, value: Any) -> None:
+        if type(previous := vars(state).get(self._name)) is _UnusableField:
+            raise previous.error()
         vars(state)[self._name] = value
 
     def __delete__(self, state: Any) -> None:

@@ -30,10 +30,22 @@ class Contents(Measured):
         self._fields_account.charge("", len(data) - len(self.fields.get(name, b"")))
         self.fields[name] = data
 
+    def _extend(self, encoded_schema: bytes) -> None:
+        """An added table starts empty, and any other added field with its default."""
+        self.encoded_schema, self.schema = encoded_schema, decode_schema(encoded_schema)
+        for field in self.schema.fields:
+            if field.is_table:
+                self.tables.setdefault(field.name, ByteTable())
+            elif field.name not in self.fields:
+                if field.default is None:
+                    raise ValueError(f"the added field {field.name} has no default")
+                self.set_field(field.name, field.default)
+        self.tables = dict(sorted(self.tables.items()))  # as after a restore
+
     def apply(self, entry: Entry) -> None:
         """An exception leaves the entry partly applied, so the node must stop."""
         if entry.schema is not None:
-            self.encoded_schema, self.schema = entry.schema, decode_schema(entry.schema)
+            self._extend(entry.schema)
 
         for change in entry.tables:
             table = self.tables[change.table]

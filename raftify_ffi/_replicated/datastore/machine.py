@@ -7,10 +7,8 @@ to be converted, it has no `Contents`, and `Machine` does everything.
 from __future__ import annotations
 
 import dataclasses
-import hashlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
-from itertools import islice
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -29,21 +27,24 @@ from ..formats import DATASTORE_FORMAT
 from ..index_gaps import IndexGap
 from ..machine.bootstrap import Bootstrap
 from ..machine.checkpoints import checked_afterwards
-from ..machine.class_facts import TimedParts
 from ..machine.machine import Machine
-from ..machine.slices import Slices
+from ..machine.next_state import stays_active
 from ..snapshot.chunks import ROW
-from ..snapshot.rows import DATASTORE_KEY
 from ..versions.history import Versions
+from .advice import possible_rename_text
 from .batch import BatchRun, has_alarm_handler
 from .binding import ALARMS, Binding, fill_contents
+from .compatibility import Compatibility
 from .contents import Contents
 from .digests import ContentsDigests
 from .entries import ENTRY_PREFIX, decode_entry
-from .schema import Schema, decode_schema, differences, encode_schema, extended, schema_of
+from .merging import Edit, as_recorded
+from .migration import migrated_contents
+from .schema import encode_schema, own_schema
 from .snapshots import ContentsReader, capture, head_if_any, paced, peek_head
+from .stored_schemas import StoredSchemas
+from .versions import datastore_facts, datastore_for, hash_of
 
-_MAX_LISTED_DIFFERENCES: Final = 5
 #: The keys of `Versions.head` that a datastore keeps. The others describe markers.
 _VERSION_KEYS: Final = ("since", "queries_since", "strict")
 
@@ -57,27 +58,21 @@ class _Measured(Replicated):
 class DatastoreMachine(Machine, Prepare):
     #: None until there is a state, while its version is deterministic, and during a migration.
     _binding: Binding | None = None
+    #: These belong to the binding.
     _measured: _Measured | None = None
+    _compatibility: Compatibility
 
     def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
         super().__init__(state, is_blank=is_blank)
         self.prepare_step = self
         #: The applied index at the last snapshot or restore. Restoring a backup makes it jump.
         self._reached_index = 0
-        #: The encoded schema with this release's defaults and names, if the recorded one lacks any.
-        self._extension: bytes | None = None
+        self.facts = self._class_facts = datastore_facts(self.facts, self.declared)
 
-        facts = self.facts
-        datastores = {version: one for version, one in self.declared.items() if one.is_datastore}
-        hashes = {version: _hash_of(one) for version, one in datastores.items()}
-        unhandled: TimedParts = {version: [] for version, one in datastores.items() if not has_alarm_handler(one.cls)}
-        self.facts = dataclasses.replace(
-            facts,
-            supported_versions=tuple((number, hashes.get(number, hash)) for number, hash in facts.supported_versions),
-            possible_hashes={**facts.possible_hashes, **{number: frozenset((one,)) for number, one in hashes.items()}},
-            hash_prefixes={version: _identity_of(one) for version, one in datastores.items()},
-            timed={**facts.timed, **unhandled},
-        )
+        #: Whether the state may still be behind the schema that decides whether this release may start.
+        self.is_starting = False
+        #: Whether the next snapshot or initial state must pass that check by itself.
+        self._checks_next_state = True
 
     def _measured_state(self) -> Replicated:
         return self._measured or self.state
@@ -89,6 +84,38 @@ class DatastoreMachine(Machine, Prepare):
         super().release_state()
         self._binding = self._measured = None
 
+    # ---- starting ----------------------------------------------------------------------------------------------------
+
+    def begin_start(self, *, checks_snapshot: bool = False) -> None:
+        """Postpones the check of this release until `finish_start`, because the log may extend the schema."""
+        self.is_starting, self._checks_next_state = True, checks_snapshot
+
+    def check_stored(self, stored: StoredSchemas, commit_index: int) -> None:
+        """Raises `WrongDirectory` if this release fits no schema with which the log may end."""
+        with suppress(FormatTooNew):  # the engine holds such a node back
+            if (interface := datastore_for(self.declared, stored.head)) is None:
+                return
+
+            committed = max((index for index in stored.by_index if index <= commit_index), default=0)
+            possible = [schema for index, schema in stored.by_index.items() if index >= committed]
+            found = [Compatibility(self.declared, interface.version, schema) for schema in possible]
+            if found and all(one.prevents_start for one in found):
+                found[-1].check_start()
+
+    def finish_start(self) -> None:
+        """Called when the state has caught up. Raises `WrongDirectory` if this release must not run."""
+        if not self.is_starting:
+            return
+        if self._binding is not None:
+            self._compatibility.check_start()
+        self.is_starting = self._checks_next_state = False
+
+    def blank_copy(self) -> Machine:
+        copy = super().blank_copy()
+        assert isinstance(copy, DatastoreMachine)
+        copy.begin_start()
+        return copy
+
     # ---- the leader --------------------------------------------------------------------------------------------------
 
     def prepare(self, batch: PrepareBatch) -> list[Verdict]:
@@ -98,12 +125,14 @@ class DatastoreMachine(Machine, Prepare):
         if self._binding is None:
             return self.judge(batch, self._is_exempt)
 
+        if self.is_starting:  # a leader has applied its log
+            self.finish_start()
         self._check_owner()
         self._raise_format(batch.format)
         self.forget_strays()
         self.node_host.note_running_batch()
         last_index = max(self.index, self._reached_index)
-        return BatchRun(self, self._binding, self._dispatcher, batch, last_index, self._extension).run()
+        return BatchRun(self, self._binding, self._dispatcher, batch, last_index, self._compatibility.extension).run()
 
     def _is_exempt(self, command: bytes) -> bool:
         with suppress(Exception):  # a failing `frees_space` must not stop the leader
@@ -147,12 +176,12 @@ class DatastoreMachine(Machine, Prepare):
             size.written += len(data)
             try:
                 entry = decode_entry(data)
-                if entry.schema is not None:
-                    self._compare_schema(self.interface, decode_schema(entry.schema))
                 contents.apply(entry)
-                if entry.fields:
+                if entry.schema is not None:
+                    self._use_schema(binding, self.interface.version)
+                elif entry.fields:
                     binding.show_fields(entry.fields)
-            except (WrongDirectory, MemoryError):
+            except MemoryError:
                 raise
             except Exception as error:
                 raise LocalFault(f"cannot apply the changes that the leader has logged: {error!r}") from error
@@ -161,21 +190,30 @@ class DatastoreMachine(Machine, Prepare):
 
         return apply
 
-    def _compare_schema(self, interface: Interface, recorded: Schema) -> None:
-        """Raises `WrongDirectory` unless this release has the recorded types, and notes what it would add to them."""
-        own, kind = schema_of(interface.layout), interface.cls.__name__
-        if found := list(islice(differences(kind, recorded.fields, own.fields), _MAX_LISTED_DIFFERENCES)):
-            raise WrongDirectory(
-                f"the cluster's state does not match this {kind}: {'; '.join(found)}. Run the application that wrote "
-                f"the state, or migrate it: {_migration_advice(interface, interface.version)}"
-            )
-        wider = extended(recorded, own)
-        self._extension = None if wider == recorded else encode_schema(wider)
+    def _use_schema(self, binding: Binding, version: int) -> None:
+        """Called whenever the recorded schema has changed. A conflict fails only the calls that meet it."""
+        found = self._compatibility = Compatibility(self.declared, version, binding.contents.schema)
+        binding.use_schema(found.schema, found.unusable_fields(is_starting=self.is_starting))
+
+        self.facts = self._class_facts
+        if obstacle := found.obstacle_to_migration():
+            self.facts = dataclasses.replace(self.facts, obstacles={**self.facts.obstacles, version + 1: obstacle})
+        if self.is_starting:
+            return
+
+        problem = found.problem()
+        self.node_host.report_schema_conflict(problem)
+        if problem:
+            self.warn_once(problem, problem)
+        if renames := [one for one in found.differences if one.edit is Edit.POSSIBLE_RENAME]:
+            text = possible_rename_text(renames)
+            self.warn_once(text, text)
 
     def _bind(self, interface: Interface, state: Any, contents: Contents) -> None:
         """Makes these contents the state."""
         interface = interface.in_format(max(interface.format, DATASTORE_FORMAT))
         self._binding = Binding(state, interface.layout, contents)
+        self._use_schema(self._binding, interface.version)
         self._measured = _Measured()
         self._measured.contents = contents
 
@@ -199,13 +237,17 @@ class DatastoreMachine(Machine, Prepare):
         if not self.has_begun or self.interface.version >= version or not self.declared[version].is_datastore:
             return await super().upgrade(version, index, format)
 
-        await self._check_activated_types(self.declared[version], index)
+        await self._check_activated_types(version, index)
         self._moment.index = index
         self._raise_format(format)
         old, binding = self.interface, self._binding
         contents = None if binding is None else binding.contents
 
         async with checked_afterwards(self.node_host.replay_checks, index):
+            if binding is not None and (obstacle := self._compatibility.obstacle_to_migration()):
+                self.snapshot_is_due.set()
+                raise stays_active(old, obstacle)
+
             try:
                 if binding is not None:
                     binding.release()
@@ -217,10 +259,11 @@ class DatastoreMachine(Machine, Prepare):
                 raise
             await self._end_migration(old, contents)
 
-    async def _check_activated_types(self, new: Interface, index: int) -> None:
+    async def _check_activated_types(self, version: int, index: int) -> None:
         """A replay must build the rows to which the later entries refer."""
+        new = self.declared[version]
         logged = await self.node_host.activated_hash(index)
-        if logged and int(logged, 16) and logged != _hash_of(new):
+        if logged and int(logged, 16) and logged != hash_of(self.declared, version):
             raise WrongDirectory(
                 f"version {new.version} of {new.name} was activated with other types than this {new.cls.__name__} has, "
                 "and this node has no snapshot from after that; start it once with the release that was activated"
@@ -235,34 +278,21 @@ class DatastoreMachine(Machine, Prepare):
 
         try:
             if contents is None or new.version != old.version:
-                contents = await self._migrated_contents(old, contents)
-            self._compare_schema(new, contents.schema)
+                contents = await migrated_contents(
+                    self.state, new.layout, self.versions.row_defaults, old.layout, contents
+                )
             self._bind(new, self.state, contents)
         except MemoryError:
             raise
         except Exception as error:
             raise LocalFault(f"cannot store version {new.version} of {new.name}: {error!r}") from error
 
-    async def _migrated_contents(self, old: Interface, previous: Contents | None) -> Contents:
-        layout = self.interface.layout
-        contents = Contents(encode_schema(schema_of(layout, has_defaults=False)), self._moment)
-        await Slices().run(fill_contents(contents, self.state, layout, self.versions.row_defaults))
-
-        were_alarms_carried = ALARMS in old.layout.parts and ALARMS in layout.parts
-        if previous is not None and not were_alarms_carried:
-            added, contents.alarms = contents.alarms, previous.alarms
-            for name, (_, seconds) in added.fresh.items():
-                contents.alarms._set(name, seconds)
-            for name, seconds in added.times.items():
-                contents.alarms._set_early(name, seconds)
-        return contents
-
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 
     def _offer(self, state: Replicated) -> Bootstrap:
         interface = self.interface
         check_fields(state, interface)
-        contents = Contents(encode_schema(schema_of(interface.layout)), state.raft)
+        contents = Contents(encode_schema(as_recorded(own_schema(interface.cls).schema)), state.raft)
         for _ in fill_contents(contents, state, interface.layout, {}):
             pass
 
@@ -280,50 +310,19 @@ class DatastoreMachine(Machine, Prepare):
 
     def restore(self, data: bytes) -> None:
         head = head_if_any(data)
-        if head is None or (interface := self._datastore_for(head)) is None:
+        if head is None or (interface := datastore_for(self.declared, head)) is None:
             return super().restore(data)
         self._install_contents(interface, head, ContentsReader(self._moment).read(data))
 
     async def restore_chunks(self, chunks: Any) -> None:
         head, chunks = await peek_head(chunks)
-        if head is None or (interface := self._datastore_for(head)) is None:
+        if head is None or (interface := datastore_for(self.declared, head)) is None:
             return await super().restore_chunks(chunks)
 
         async with self.work.install():
             contents = await ContentsReader(self._moment).read_chunks(chunks)
             await self.node_host.code_checks.check_snapshot(interface.version)
             self._install_contents(interface, head, contents)
-
-    def _datastore_for(self, head: dict[str, Any]) -> Interface | None:
-        """Returns the version for a state with this head, or None if that is deterministic. Raises if there is none."""
-        name, version = head["class"], head["version"]
-        newest, oldest = self.declared[max(self.declared)], self.declared[min(self.declared)]
-        if name != newest.name or type(version) is not int:
-            raise WrongDirectory(
-                f"the cluster's state belongs to the class {name}, but this node's store is {newest.name}; use another "
-                f"log_dir. If you have renamed the class, write `class {newest.cls.__name__}(…, name={name!r})`"
-            )
-        if version > newest.version:
-            raise FormatTooNew(
-                f"the state has version {version} of {name}, but this application only supports up to version "
-                f"{newest.version}; deploy the newer application on this node"
-            )
-        if version < oldest.version and oldest.is_datastore:
-            raise WrongDirectory(
-                f"the cluster's state has version {version} of {name}, but {oldest.cls.__name__} has version "
-                f"{oldest.version} and no `before=`. If the stored types are unchanged, a datastore keeps its version. "
-                f"Otherwise {_migration_advice(oldest, version)}"
-            )
-
-        interface = self.declared.get(version)
-        if interface is None or not interface.is_datastore:
-            return None
-        if not head.get(DATASTORE_KEY):
-            raise WrongDirectory(
-                f"version {version} of {name} is not a datastore in this cluster, but {interface.cls.__name__} is one. "
-                f"To convert it, {_migration_advice(interface, version)}"
-            )
-        return interface.in_format(head["format"])
 
     def _replace_state(self, reading: Any) -> None:
         """A deterministic state may replace contents, if an abandoned start is repeated."""
@@ -333,7 +332,9 @@ class DatastoreMachine(Machine, Prepare):
     def _install_contents(self, interface: Interface, head: dict[str, Any], contents: Contents) -> None:
         versions = Versions(interface.version, head)
         gaps = msgspec.convert(head.get("index_gaps", []), type=list[IndexGap])
-        self._compare_schema(interface, contents.schema)
+        if self._checks_next_state:
+            Compatibility(self.declared, interface.version, contents.schema).check_start()
+        self._checks_next_state = False
         self.node_host.code_checks.check_state(interface, head)
 
         self.versions = versions
@@ -347,27 +348,6 @@ class DatastoreMachine(Machine, Prepare):
 def _head_facts(interface: Interface, versions: Versions, index: int, time_us: int) -> dict[str, Any]:
     history = {key: value for key, value in versions.head().items() if key in _VERSION_KEYS}
     return {"class": interface.name, "version": interface.version, "index": index, "time": time_us, **history}
-
-
-def _identity_of(interface: Interface) -> str:
-    """The first half of a version's hash, which is all that counts once the version is active."""
-    return hashlib.sha256(msgpack.encode([DATASTORE_KEY, interface.name, interface.version])).hexdigest()[:8]
-
-
-def _hash_of(interface: Interface) -> str:
-    """The second half covers what members must agree on to migrate alike."""
-    types = [schema_of(interface.layout, has_defaults=False), ALARMS in interface.layout.parts]
-    return _identity_of(interface) + hashlib.sha256(msgpack.encode(types)).hexdigest()[:8]
-
-
-def _migration_advice(interface: Interface, active: int) -> str:
-    kind = interface.cls.__name__
-    version = f", version={active}" if active > 1 else ""
-    return (
-        f"keep the previous class and its records as `class {kind}V{active}(…, name={interface.name!r}{version})`, write "
-        f"`class {kind}(…, version={active + 1}, before={kind}V{active})`, start every node, and run `raftify_cli "
-        f"version set ADDR {active + 1}`"
-    )
 
 
 def new_machine(state: Replicated) -> Machine:

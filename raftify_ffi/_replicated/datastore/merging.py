@@ -225,7 +225,10 @@ def _are_compatible(recorded: list[Member], own: list[Member], is_key: bool) -> 
 
 
 def _have_same_outline(old: Member, new: Member) -> bool:
-    """A record that is encoded as an array can only gain or lack fields at its end."""
-    if old.is_array and any(one.name != other.name for one, other in zip(old.fields, new.fields)):
-        return False
+    """A record that is encoded as an array must keep the order of its fields, and can only gain some at its end."""
+    if old.is_array:
+        own_order = [one.name for one in new.fields]
+        merged_order = [name for name in _by_name([*old.fields, *new.fields]) if name in own_order]
+        if own_order != merged_order:
+            return False
     return len(old.items) == len(new.items) and old.is_model == new.is_model

@@ -5,10 +5,10 @@ A schema has no constraints, commands, or names of classes, so a release can cha
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import functools
 import json
-from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ..codec.annotations import analyze_type
 from ..codec.any_as_json import with_any_as_json
-from ..codec.defaults import is_constant_factory
+from ..codec.defaults import constant_default
 from ..codec.json_type import JsonType
 from ..codec.lossless import is_lossless
 from ..codec.records import class_of
@@ -95,9 +95,23 @@ decode_schema: Final = msgpack.Decoder(Schema).decode
 # ---- describing a class ----------------------------------------------------------------------------------------------
 
 
+@functools.lru_cache(maxsize=256)
 def own_schema(cls: type[Any]) -> OwnSchema:
-    schema = schema_of(layout_of(cls), has_class_names=True)
-    return OwnSchema(cls.__name__, schema, cls.__raftify_retired__)
+    layout = layout_of(cls)
+    fields = {one.name: one for one in schema_of(layout, has_class_names=True).fields}
+
+    # `@dataclass` runs after the layout is made.
+    for name, declared in getattr(cls, "__dataclass_fields__", {}).items():
+        if name in fields and not fields[name].is_table:
+            default = NODEFAULT if declared.default is dataclasses.MISSING else declared.default
+            default = constant_default(default, declared.default_factory)
+            data = _Describer(has_defaults=True).encoded(layout.fields[name].info, default)
+            fields[name] = replace(fields[name], default=fields[name].default or data)
+    return OwnSchema(cls.__name__, Schema(list(fields.values())), cls.__raftify_retired__)
+
+
+def members_of(info: seen.Type) -> list[Member]:
+    return _Describer(has_defaults=True).members(info)
 
 
 @functools.lru_cache(maxsize=256)
@@ -122,7 +136,7 @@ class _Describer:
 
     def members(self, info: seen.Type) -> list[Member]:
         found, choices = [], Member(VALUES)
-        for one in _flattened(info):
+        for one in flattened(info):
             if isinstance(one, seen.EnumType):
                 members: dict[str, enum.Enum] = dict(one.cls.__members__)
                 choices.values += [member.value for member in members.values()]
@@ -159,7 +173,7 @@ class _Describer:
 
         fields = []
         for one in info.fields:
-            default = one.default_factory() if is_constant_factory(one.default_factory) else one.default
+            default = constant_default(one.default, one.default_factory)
             is_optional = isinstance(info, seen.TypedDictType) and not one.required
             fields.append(Field(one.encode_name, self.members(one.type), self.encoded(one.type, default), is_optional))
         if not is_array:
@@ -186,9 +200,9 @@ def sorted_values(values: list[Any]) -> list[Any]:
     return [by_text[text] for text in sorted(by_text)]
 
 
-def _flattened(info: seen.Type) -> list[seen.Type]:
+def flattened(info: seen.Type) -> list[seen.Type]:
     info = bare(info)
-    return [member for one in info.types for member in _flattened(one)] if isinstance(info, seen.UnionType) else [info]
+    return [member for one in info.types for member in flattened(one)] if isinstance(info, seen.UnionType) else [info]
 
 
 def type_text(members: list[Member]) -> str:
@@ -208,68 +222,3 @@ def _member_text(member: Member) -> str:
     if member.kind == _VARIABLE_TUPLE:
         return f"tuple[{inner}, ...]"
     return f"{member.kind}[{inner}]" if inner else member.kind
-
-
-# ---- comparing schemas -----------------------------------------------------------------------------------------------
-
-
-def differences(place: str, recorded: list[Field], own: list[Field]) -> Iterator[str]:
-    """Describes each way in which a release's types differ from the recorded ones. Defaults do not count."""
-    old_fields, new_fields = ({one.name: one for one in fields} for fields in (recorded, own))
-    for name in sorted(old_fields.keys() | new_fields.keys()):
-        old, new, where = old_fields.get(name), new_fields.get(name), f"{place}.{name}"
-        if old is None:
-            yield f"{where} was added"
-        elif new is None:
-            yield f"{where} was removed"
-        elif old.is_optional != new.is_optional:
-            yield f"{where} has become {'optional' if new.is_optional else 'required'}"
-        else:
-            yield from _type_differences(where, old.type, new.type)
-
-
-def _type_differences(where: str, recorded: list[Member], own: list[Member]) -> Iterator[str]:
-    if list(map(_outline, recorded)) != list(map(_outline, own)):
-        yield f"{where} was {type_text(recorded)}, but is now {type_text(own)}"
-        return
-
-    for old, new in zip(recorded, own):
-        if old.kind == TABLE and old.items[0] != new.items[0]:
-            yield f"the key of {where} was {type_text(old.items[0])}, but is now {type_text(new.items[0])}"
-            continue
-        for old_item, new_item in zip(old.items, new.items):
-            yield from _type_differences(f"{where}[…]", old_item, new_item)
-        yield from differences(where, old.fields, new.fields)
-        for name, value in new.names.items():
-            if (first := old.names.get(name, value)) != value:
-                yield f"the enum member {name} in {where} has changed its value from {first!r} to {value!r}"
-
-
-def _outline(member: Member) -> tuple[Any, ...]:
-    """Returns what two types must have in common for the types within them to correspond."""
-    order = [one.name for one in member.fields] if member.is_array else None
-    return member.kind, len(member.items), member.values, member.tag, member.is_model, order
-
-
-def extended(recorded: Schema, own: Schema) -> Schema:
-    """Adds the defaults and the names of enum members that only `own` has. The two must have no `differences`."""
-    return Schema(_extended_fields(recorded.fields, own.fields))
-
-
-def _extended_fields(recorded: list[Field], own: list[Field]) -> list[Field]:
-    return [
-        replace(old, type=_extended_type(old.type, new.type), default=old.default or new.default)
-        for old, new in zip(recorded, own, strict=True)
-    ]
-
-
-def _extended_type(recorded: list[Member], own: list[Member]) -> list[Member]:
-    return [
-        replace(
-            old,
-            items=list(map(_extended_type, old.items, new.items)),
-            fields=_extended_fields(old.fields, new.fields),
-            names=dict(sorted((new.names | old.names).items())),
-        )
-        for old, new in zip(recorded, own, strict=True)
-    ]

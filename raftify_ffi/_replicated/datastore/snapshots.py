@@ -20,6 +20,7 @@ from ..snapshot.rows import DATASTORE_KEY, MAGIC, Pacer, head_of
 from ..table.byte_table import ByteTable
 from ..table.field import PIECE_ENTRIES, pieces
 from .contents import Contents
+from .schema import Schema, decode_schema
 
 _ROW_HEADER_BYTES: Final = 5
 
@@ -133,6 +134,20 @@ async def peek_head(chunks: AsyncIterable[bytes]) -> tuple[dict[str, Any] | None
             yield chunk
 
     return head_if_any(start), all_chunks()
+
+
+def first_schema(start: bytes, rest: Iterator[bytes]) -> Schema:
+    """Reads only as many chunks as the schema of a state needs. `start` must have the whole head."""
+    data = start[_first_row_length(start) :]
+    while (length := _first_row_length(data)) is None:
+        if (chunk := next(rest, None)) is None:
+            raise ValueError("the state of the datastore is incomplete")
+        data += chunk
+
+    value = _decode_row(data[_ROW_HEADER_BYTES:length])
+    if not isinstance(value, _Schema):
+        raise ValueError("the state of the datastore does not start with its schema")
+    return decode_schema(value.data)
 
 
 class ContentsReader:

@@ -37,6 +37,9 @@ class MachineHost:
     def report_command_error(self, error: BaseException) -> None:
         """Called on the leader with the exception that has rejected a datastore's command."""
 
+    def report_schema_conflict(self, text: str) -> None:
+        """Called with the reason why this release cannot use a part of a datastore, or with `""` if it can use all."""
+
     def note_running_batch(self) -> None:
         """Called before a datastore runs a batch, which may block the event loop (S42, choice of leader)."""
 

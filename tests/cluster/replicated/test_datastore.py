@@ -266,7 +266,7 @@ def notes(base, row, **keywords):
     [
         (notes(Datastore, str), notes(Datastore, int), r"Notes\.notes\[…\] was str, but is now int"),
         (notes(Datastore, str, version=2), notes(Datastore, int, version=2), "version=3, before=NotesV2"),
-        (notes(Datastore, str), notes(Datastore, str, version=2), "keep the old class and name it with `before=`"),
+        (notes(Datastore, str), notes(Datastore, str, version=2), "so remove `version=`.*before=NotesV1"),
         (notes(Replicated, str), notes(Datastore, str), "To convert it"),
         (notes(Replicated, str, version=2), notes(Datastore, str, version=2), "To convert it"),
     ],

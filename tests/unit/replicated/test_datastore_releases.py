@@ -4,7 +4,7 @@ import enum
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from typing import Annotated, Literal, NamedTuple
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 from msgspec import Meta, msgpack
@@ -84,12 +84,19 @@ async def test_the_stored_formats_are_as_documented():
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        (release(int), release(int, ["extra"]), r"Desk\.extra was added"),
-        (release(int, ["extra"]), release(int), r"Desk\.extra was removed"),
-        (release(int), release(int | None), r"Desk\.users\[…\] was int, but is now None \| int"),
+        (release(int, ["old"]), release(int, ["new"]), "Desk adds new and lacks old, which may be a rename"),
+        (release(int), release(str), r"Desk\.users\[…\] was int, but is now str"),
+        (release(int), release(float), "was int, but is now float"),
+        (release(int), release(int | str), r"was int, but is now int \| str"),
+        (release(None), release(Literal["a"]), 'was None, but is now "a"'),
+        (release(tuple[int]), release(tuple[int, int]), r"was tuple\[int\], but is now tuple\[int, int\]"),
         (release(int), release(int, key=bytes), r"the key of Desk\.users was str, but is now bytes"),
-        (release(record(("a", int))), release(record(("b", int))), r"users\[…\]\.a was removed; .*\.b was added"),
-        (release(list[Literal["a"]]), release(list[Literal["a", "b"]]), 'was "a", but is now "a" | "b"'),
+        (release(record(("a", int))), release(record()), r"users\[…\]\.a was removed, but has no constant default"),
+        (release(record(("a", int))), release(record(), retired=["User.a"]), "has no constant default"),
+        (release(record()), release(record(("a", int))), r"\.a was added without a constant default.*\| None = None"),
+        (release(record()), release(record(("a", UUID, field(default_factory=uuid4)))), "without a constant default"),
+        (release(record(("a", int, 0))), release(record(("b", int, 0))), r"User in .* adds b and lacks a"),
+        (release(list[Literal["a"]]), release(list[Literal["b"]]), 'adds "b" and lacks "a", which may be a rename'),
         (release(Color), release(enum.Enum("Color", {"RED": 2, "BLUE": 1})), "BLUE .* changed its value from 2 to 1"),
         (
             release(NamedTuple("Pair", [("a", int), ("b", int)])),
