@@ -138,7 +138,7 @@ class _Running(threading.local):
     on_access: Callable[[Any, str], None] | None = None
     #: The version that is being activated, from `KEPT_ROWS_FORMAT` on.
     keeps_rows_in: int | None = None
-    #: The library format in which rows are stored, or 0 outside of commands and activations (`codec/rows.py`).
+    #: The library format for tables, or 0 outside of commands and activations (`codec/rows.py`, `table/typed.py`).
     row_format: int = 0
     #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
     assigned_tables: Any = None

@@ -7,13 +7,12 @@ from functools import partial
 from typing import Any, Final
 
 from ..codec.table_types import TableBacked
-from ..codec.type_text import type_of
 from ..definition.interface import Interface
 from ..digest.passes import ClassDigests
 from ..digest.values import Canonicalizer
 from ..digest.walk import Fetch, StateWalk
 from ..table.byte_table import ByteTable
-from ..table.keys import key_codec
+from ..table.keys import key_codec_for_text
 from .contents import Contents
 from .schema import Field, type_text
 
@@ -50,7 +49,7 @@ class _LabelledTable(TableBacked):
 
     def __init__(self, rows: ByteTable, field: Field) -> None:
         self._rows = rows
-        self._decode_key = key_codec(type_of(type_text(field.type[0].items[0]))).decode
+        self._decode_key = key_codec_for_text(type_text(field.type[0].items[0])).decode
 
     def fetch(self) -> _LabelledTable:
         return self

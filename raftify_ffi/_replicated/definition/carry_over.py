@@ -141,7 +141,8 @@ def _to_table(old: TableType | None, old_annotation: Any, new: TableType) -> Con
         return None
 
     def steps(rows: Any) -> Steps:
-        if type(rows) is not Table or new.cls is not Table or rows.declared is None:
+        are_tables = type(rows) is Table and new.cls is Table and rows.declared is not None
+        if not are_tables or rows.declared.key.encoding != new.key.encoding:
             return (yield from convert_entries(key, value, rows, new.new()))
         if new.keeps_rows_of(rows.declared):
             return new.convert(rows)

@@ -45,7 +45,7 @@ from ..snapshot.rows import Reading, head_of, snapshot_of
 from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
-from ..versions.requested_format import has_times_in_rows
+from ..versions.requested_format import tables_depend_on_format
 from .activation import Activation
 from .bootstrap import Bootstrap
 from .checkpoints import checked_afterwards, with_checkpoints
@@ -117,7 +117,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._has_inactive = False
         #: None unless a pending activation fills in such fields.
         self.unfilled: UnfilledFields | None = None
-        self._has_times_in_rows = False
+        self._tables_need_format = False
         #: Set when a snapshot must replace the entry at which an upgrade failed. Otherwise a node with fixed code would
         #: succeed there on replay, and diverge from the others. Also set when a snapshot is needed to record the names
         #: of the enums, or the defaults of tables' rows.
@@ -285,7 +285,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         has_inactive = self._has_inactive
         is_shared = has_inactive or bool(self.interface.parts)
         transactions = transactions_of(self.interface.layout) if self.interface.is_atomic else None
-        row_format = moment._format if self._has_times_in_rows else 0
+        row_format = moment._format if self._tables_need_format else 0
         row_check = self._row_check
         watches_rows = row_check.has_tables and not has_inactive  # a row does not store its inactive fields
 
@@ -440,7 +440,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._moment._strict, self._moment.version = self.versions.strict, interface.version
         self._has_inactive = guard_fields(interface)
         self.unfilled = unfilled_fields(interface) if self._has_inactive else None
-        self._has_times_in_rows = has_times_in_rows(interface)
+        self._tables_need_format = tables_depend_on_format(interface)
         for warning in warnings_of(interface):
             self.warn_once(warning, warning)
         self.alarmed.set()  # the state may have alarms that no command has set on this node

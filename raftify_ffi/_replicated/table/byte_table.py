@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, pairwise
+from itertools import chain, pairwise, repeat
 from os.path import commonprefix
 from typing import Any, Final
 
@@ -90,6 +90,19 @@ class ByteTable(TableBacked, Account):
             inline += sum(len(_START) + len(entry) for entry in _sorted_entries(self._pages[number], prefix, stop))
             large.append({key: value for key, value in self._large[number].items() if key.startswith(prefix)})
         return _PAGE_FACTOR * inline + _large_size(large)
+
+    def count(self, start: bytes = b"", stop: bytes | None = None) -> int:
+        """Returns the number of entries with `start <= key < stop`. It decodes at most two pages."""
+        if stop is not None and start >= stop:
+            return 0
+        if stop is None and not start:
+            return self._length
+
+        first = bisect_right(self._bounds, start)
+        last = len(self._bounds) if stop is None else bisect_left(self._bounds, stop)
+        inner = self._pages[first + 1 : last]
+        at_ends = sum(len(_sorted_entries(self._pages[number], start, stop)) for number in {first, last})
+        return at_ends + sum(map(bytes.count, inner, repeat(_START))) - len(inner)
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self.scan(start)

@@ -6,11 +6,12 @@ import copy
 import typing
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from functools import cached_property
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final, NoReturn, TypeVar
 
 import msgspec
 
 from ..._capacity.ledger import Account
+from ..._errors import OTHER_RELEASE, Refused
 from ..codec.added_values import find_value, types_within
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import analyze_type, kind_at
@@ -27,7 +28,7 @@ from ..codec.zones import decode_with_zones, has_named_zones
 from ..context import RUNNING, outside_transaction
 from ..formats import INACTIVE_ROW_FIELD_FORMAT
 from .byte_table import ByteTable
-from .keys import key_codec
+from .keys import KeyCodec, has_only_original_types, key_codec
 from .table_dict import TableDict
 
 K = TypeVar("K")
@@ -50,9 +51,13 @@ class TableType:
         if len(arguments := typing.get_args(annotation)) != 2:
             raise TypeError(f"{where}: a Table needs the types of its keys and values, as in Table[str, int]")
         try:
-            self.key, self._value = key_codec(arguments[0]), analyze_type(arguments[1])
+            self.key, self._value = key_codec(arguments[0], self._on_unknown_key), analyze_type(arguments[1])
         except TypeError as error:
             raise TypeError(f"{where}: {error}") from None
+        #: Whether a write must call `check_key`.
+        self.checks_keys = self.key.check is not None
+        #: Whether a log may have commands that failed because they used a shorter tuple as a bound.
+        self.had_strict_bounds = isinstance(self.key.encoding, tuple) and has_only_original_types(self.key.encoding)
         #: The dict with the same contents.
         self.as_dict: Any = dict[arguments]  # type: ignore[valid-type,misc]
         #: Whether the rows contain a dataclass or a Struct.
@@ -73,6 +78,23 @@ class TableType:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _table_type, (self.where, self._annotation, self._recorded)
+
+    def _on_unknown_key(self, value: str | int) -> NoReturn:
+        """Only a datastore can have such a key, which a newer release has stored."""
+        raise Refused(
+            f"a key of {self.where} has the value {value!r}, which this release of the class lacks; retry the call on "
+            "a release that has it",
+            code=OTHER_RELEASE,
+        ).of_the_library()
+
+    def check_key(self, key: Any) -> None:
+        """Raises if a key of the right type cannot be stored."""
+        assert self.key.check is not None
+        drafts = RUNNING.drafts
+        try:
+            self.key.check(key, None if drafts is None else drafts.version)
+        except (TypeError, ValueError) as error:
+            raise type(error)(f"invalid key for {self.where}: {error}") from None
 
     def with_row_defaults(self, recorded: list[Default]) -> TableType:
         """Returns the type of a table whose older rows have these defaults (`machine/row_defaults.py`)."""
@@ -135,12 +157,19 @@ class TableType:
         version = RUNNING.keeps_rows_in
         if version is None or self.cls is not other.cls or other.row_defaults or other._recorded:
             return False
+        if self.key.encoding != other.key.encoding:
+            return False
 
         key = other._encode, version
         if key not in self._same_encodings:
             old, new = analyze_type(other.as_dict), analyze_type(self.as_dict)
             self._same_encodings[key] = has_same_encoding(old.info, new.info, version)
         return self._same_encodings[key]
+
+    @cached_property
+    def lenient_key(self) -> KeyCodec:
+        """Like `key`, but decodes an enum member that this release lacks to its value."""
+        return key_codec(typing.get_args(self._annotation)[0])
 
     @cached_property
     def has_only_data(self) -> bool:
@@ -290,7 +319,7 @@ class TableBackedMapping(TableBacked, MutableMapping[K, V]):
         return (self._data,)
 
     def label(self, key: bytes) -> str:
-        return f"[{self._type.key.decode(key)!r}]"
+        return f"[{self._type.lenient_key.decode(key)!r}]"
 
     def steps(self) -> Iterator[Step]:
         """Yields the encoded entries for a snapshot. The table must not change meanwhile."""

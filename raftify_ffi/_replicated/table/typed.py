@@ -3,22 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, ValuesView
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from ..context import RUNNING
+from ..formats import SHORT_BOUND_FORMAT
 from .byte_table import ByteTable, end_of_prefix
 from .field import TableBackedMapping, TableType
+from .keys import KeyCodec
 from .row_log import RowUse
 
 K = TypeVar("K")
 V = TypeVar("V")
 
+_SHORT_BOUND_ADVICE: Final = (
+    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound; add "
+    f"`library_format={SHORT_BOUND_FORMAT}` to the class statement and restart every member, or pass a whole key or prefix="
+)
+
 
 class Table(TableBackedMapping[K, V]):
     """A mapping that is sorted by key, for a field of a `Replicated` class with many entries.
 
-    It needs a fraction of the memory of a dict, and its snapshots hardly delay commands. Keys are `str`, `bytes`, `int`
-    or tuples of those. Values are stored encoded.
+    It needs a fraction of the memory of a dict, and its snapshots hardly delay commands. Values are stored encoded.
+
+    A key is a `str`, `bytes`, `int`, `bool`, `UUID`, `date`, aware `datetime`, enum or `Literal`, or a tuple of those.
+    Enums sort by value. A `datetime` sorts by instant, and is returned in UTC.
 
     In a class with `atomic=True`, a command gets the same object whenever it reads a key, and changing that object
     stores it. Queries and the commands of other classes get a copy: to change the row, a command must assign it again.
@@ -63,12 +72,14 @@ class Table(TableBackedMapping[K, V]):
 
     def __setitem__(self, key: K, value: V) -> None:
         encoded_key = self._key(key)
+        declared = self.declared
+        assert declared is not None
+        if declared.checks_keys:
+            declared.check_key(key)
         if (changes := RUNNING.changes) is not None:
             changes.write(self, encoded_key, value)
             return
 
-        declared = self.declared
-        assert declared is not None
         data = declared.encode(value)
         self._data.put(encoded_key, data)
         if RUNNING.row_log is not None and declared.has_mutable_rows:
@@ -111,27 +122,36 @@ class Table(TableBackedMapping[K, V]):
         return _Values(self)
 
     def scan(
-        self, start: K | None = None, stop: K | None = None, *, prefix: Any = None, reverse: bool = False
+        self,
+        start: K | tuple[Any, ...] | None = None,
+        stop: K | tuple[Any, ...] | None = None,
+        *,
+        prefix: Any = None,
+        reverse: bool = False,
+        after: K | None = None,
     ) -> Iterator[tuple[K, V]]:
         """Yields keys and values in order of key. It costs only the entries that you consume.
 
+        To page in either direction, repeat the scan with the same arguments, and pass the last key that you saw as
+        `after`.
+
         Args:
-            start: The lowest key to include.
-            stop: The lowest key to exclude.
+            start: The lowest key to include, also in reverse. A shorter tuple sorts below all keys that start with it.
+            stop: The lowest key to exclude. It can be a shorter tuple too. In the commands of a deterministic class,
+                shorter tuples need `library_format=9` in the `class` statement.
             prefix: Includes only the keys that start with this string or bytes, or with the items of this tuple.
             reverse: Starts at the highest key.
+            after: Includes only the keys that follow this one in the direction of the scan. It need not exist.
+
+        Example:
+            ```python
+            @query
+            def newest(self, after: int | None = None) -> list[tuple[int, Post]]:
+                return list(islice(self.posts.scan(reverse=True, after=after), 100))
+            ```
         """
         declared = self._type
-        low, high = b"" if start is None else self._key(start), None if stop is None else self._key(stop)
-        if prefix is not None:
-            try:
-                first = declared.key.encode_prefix(prefix)
-            except TypeError as error:
-                raise TypeError(f"invalid prefix for {declared.where}: {error}") from None
-            low, high = (
-                max(low, first),
-                min((one for one in (high, end_of_prefix(first)) if one is not None), default=None),
-            )
+        low, high = self._range(start, stop, prefix, reverse, after)
         decode_key, decode = declared.key.decode, declared.decode
         rows = self._data.scan(low, high, reverse)
         if RUNNING.changes is not None:
@@ -139,6 +159,64 @@ class Table(TableBackedMapping[K, V]):
         if RUNNING.row_log is not None and declared.has_mutable_rows:
             return self._logged_rows(rows)
         return ((decode_key(key), decode(data)) for key, data in rows)
+
+    def scan_keys(
+        self,
+        start: K | tuple[Any, ...] | None = None,
+        stop: K | tuple[Any, ...] | None = None,
+        *,
+        prefix: Any = None,
+        reverse: bool = False,
+        after: K | None = None,
+    ) -> Iterator[K]:
+        """Like `scan`, but yields only the keys. It decodes no rows, so a command holds none."""
+        decode_key = self._type.key.decode
+        low, high = self._range(start, stop, prefix, reverse, after)
+        return (decode_key(key) for key, _ in self._data.scan(low, high, reverse))
+
+    def count(
+        self, start: K | tuple[Any, ...] | None = None, stop: K | tuple[Any, ...] | None = None, *, prefix: Any = None
+    ) -> int:
+        """Returns the number of rows that `scan` would yield. It decodes neither rows nor keys."""
+        return self._data.count(*self._range(start, stop, prefix))
+
+    def _range(
+        self, start: Any, stop: Any, prefix: Any, reverse: bool = False, after: Any = None
+    ) -> tuple[bytes, bytes | None]:
+        """Returns the lowest encoded key to include, and the lowest to exclude."""
+        declared = self._type
+        low = b"" if start is None else self._bound(start)
+        high = None if stop is None else self._bound(stop)
+
+        if prefix is not None:
+            try:
+                first = declared.key.encode_prefix(prefix)
+            except TypeError as error:
+                raise TypeError(f"invalid prefix for {declared.where}: {error}") from None
+            low, high = max(low, first), _lower_stop(high, end_of_prefix(first))
+
+        if after is None:
+            return low, high
+        last = self._key(after)
+        return (low, _lower_stop(high, last)) if reverse else (max(low, last + b"\0"), high)
+
+    def _bound(self, bound: Any) -> bytes:
+        declared = self._type
+        if declared.had_strict_bounds and 0 < RUNNING.row_format < SHORT_BOUND_FORMAT:
+            return self._strict_bound(bound)
+        try:
+            return declared.key.encode_bound(bound)
+        except TypeError as error:
+            raise TypeError(f"invalid key for {declared.where}: {error}") from None
+
+    def _strict_bound(self, bound: Any) -> bytes:
+        """The error is the outcome of a command, so its text must not change. Its cause has the advice."""
+        try:
+            return self._key(bound)
+        except TypeError as error:
+            if not _is_bound(self._type.key, bound):
+                raise
+            raise error from TypeError(_SHORT_BOUND_ADVICE)
 
     def _held_rows(self, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
         declared = self._type
@@ -155,6 +233,21 @@ class Table(TableBackedMapping[K, V]):
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._data.scan(start)
+
+
+def _is_bound(codec: KeyCodec, bound: Any) -> bool:
+    try:
+        codec.encode_bound(bound)
+    except (TypeError, ValueError):
+        return False
+    return True
+
+
+def _lower_stop(one: bytes | None, other: bytes | None) -> bytes | None:
+    """None stands for the end of the table."""
+    if one is None or other is None:
+        return other if one is None else one
+    return min(one, other)
 
 
 class _Items(ItemsView[K, V]):
