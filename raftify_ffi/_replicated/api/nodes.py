@@ -4,7 +4,7 @@ from ..datastore.batch import Rejection
 from ..datastore.machine import DatastoreMachine, new_machine
 from ..datastore.merging import as_recorded, merge
 from ..datastore.schema import OwnSchema, own_schema
-from ..datastore.stored_schemas import StoredSchemas, stored_schemas
+from ..datastore.stored_schemas import stored_schemas
 from ..machine.checkpoints import ReplayChecks
 from ..machine.code_checks import CodeChecks
 from ..machine.host import MachineHost
@@ -25,7 +25,6 @@ __all__ = [
     "OwnSchema",
     "Rejection",
     "ReplayChecks",
-    "StoredSchemas",
     "answer_local_query",
     "as_recorded",
     "inactive_fields",
