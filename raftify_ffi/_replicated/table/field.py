@@ -51,7 +51,7 @@ class TableType:
         if len(arguments := typing.get_args(annotation)) != 2:
             raise TypeError(f"{where}: a Table needs the types of its keys and values, as in Table[str, int]")
         try:
-            self.key, self._value = key_codec(arguments[0], self._on_unknown_key), analyze_type(arguments[1])
+            self.key, self._value = key_codec(arguments[0], self.on_unknown_key), analyze_type(arguments[1])
         except TypeError as error:
             raise TypeError(f"{where}: {error}") from None
         #: Whether a write must call `check_key`.
@@ -79,7 +79,7 @@ class TableType:
     def __reduce__(self) -> tuple[Any, ...]:
         return _table_type, (self.where, self._annotation, self._recorded)
 
-    def _on_unknown_key(self, value: str | int) -> NoReturn:
+    def on_unknown_key(self, value: str | int) -> NoReturn:
         """Only a datastore can have such a key, which a newer release has stored."""
         raise Refused(
             f"a key of {self.where} has the value {value!r}, which this release of the class lacks; retry the call on "

@@ -71,7 +71,7 @@ def split_item(data: bytes) -> tuple[bytes, bytes]:
     return item.replace(_ZERO, b"\0"), rest
 
 
-def _encode_int(number: int) -> bytes:
+def encode_int(number: int) -> bytes:
     """The first byte orders the numbers by their sign and length."""
     length = (number.bit_length() + 7) // 8
     if length > _MAX_INT_BYTES:
@@ -138,7 +138,7 @@ def _encode_choice(key: Any) -> bytes:
     if isinstance(value, bool):
         return _BOOL_TAG + _encode_bool(value)
     if isinstance(value, int):
-        return _INT_TAG + _encode_int(value)
+        return _INT_TAG + encode_int(value)
     raise TypeError(f"expected an enum member or a Literal value, got {type(key).__name__}")
 
 
@@ -231,7 +231,7 @@ def _reject_prefix(prefix: Any) -> bytes:
 _SCALAR_CODECS: Final[dict[type[seen.Type], KeyCodec]] = {
     seen.StrType: _scalar_codec(str, encode_text, decode_text),
     seen.BytesType: _scalar_codec(bytes, bytes, bytes),
-    seen.IntType: _scalar_codec(int, _encode_int, _decode_int),
+    seen.IntType: _scalar_codec(int, encode_int, _decode_int),
     seen.BoolType: _scalar_codec(bool, _encode_bool, _decode_bool),
     seen.UUIDType: _scalar_codec(UUID, _encode_uuid, _decode_uuid),
     seen.DateType: _scalar_codec(date, _encode_date, _decode_date),
