@@ -10,16 +10,16 @@ from uuid import UUID
 
 from fastapi import Depends, FastAPI, Query, Request
 from fastapi.responses import JSONResponse, PlainTextResponse
-from shop import Order, OrderChanges, Shop
+from shop import NewOrder, Order, OrderChanges, Shop
 
 from raftify_ffi import Config, InvalidArgument, Raft, RaftError, Refused, ResultLost
 
 NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 NODE_ID = int(os.environ["NODE_ID"])
-CONFIG = Config(log_dir="shop-data", changed_code="refuse")
+CONFIG = Config(log_dir="shop-data")
 
-#: The HTTP status for each code of the shop's own refusals.
-REFUSALS = {"not_found": 404, "conflict": 409}
+#: The HTTP status for each code of the shop's own refusals, and for a value that breaks a constraint on the leader.
+REFUSALS = {"not_found": 404, "conflict": 409, "raftify.wrong_call": 422}
 
 
 async def exit_on_fault(raft: Raft[Shop]) -> None:
@@ -52,8 +52,8 @@ Node = Annotated[Raft[Shop], Depends(node_of)]
 
 
 @app.post("/orders", status_code=201)
-async def place_order(order: Order, raft: Node) -> Order:
-    return await raft.call(Shop.place, order)
+async def place_order(new: NewOrder, raft: Node) -> Order:
+    return await raft.call(Shop.place, new)
 
 
 @app.get("/orders")

@@ -1,4 +1,4 @@
-"""The models of the API, and the replicated class that stores them."""
+"""The models of the API, and the datastore that holds them."""
 
 from datetime import datetime, timezone
 from decimal import Decimal
@@ -8,7 +8,7 @@ from uuid import UUID, uuid4
 
 from pydantic import AwareDatetime, BaseModel, Field
 
-from raftify_ffi import Refused, Replicated, Table, command, query
+from raftify_ffi import Datastore, Refused, Table, command, query
 
 Status = Literal["open", "paid", "shipped"]
 
@@ -19,14 +19,17 @@ class Line(BaseModel):
     price: Decimal = Field(ge=0, max_digits=12)
 
 
-class Order(BaseModel):
-    # These factories run once, in the process that receives the request. Every node gets their values.
-    id: UUID = Field(default_factory=uuid4)
-    placed: AwareDatetime = Field(default_factory=lambda: datetime.now(timezone.utc))
+class NewOrder(BaseModel):
+    id: UUID | None = None
     customer: str = Field(min_length=1, max_length=100)
     lines: list[Line] = Field(min_length=1, max_length=100)
-    status: Status = "open"
     note: str | None = Field(default=None, max_length=1000)
+
+
+class Order(NewOrder):
+    id: UUID
+    placed: AwareDatetime
+    status: Status = "open"
 
 
 class OrderChanges(BaseModel):
@@ -36,14 +39,12 @@ class OrderChanges(BaseModel):
     note: str | None = Field(default=None, max_length=1000)
 
 
-class Shop(Replicated, atomic=True):
+class Shop(Datastore):
     orders: Table[str, Order]
 
-    def __init__(self) -> None:
-        self.orders = Table()
-
     @command
-    def place(self, order: Order) -> Order:
+    def place(self, new: NewOrder) -> Order:
+        order = Order(**dict(new, id=new.id or uuid4(), placed=datetime.now(timezone.utc)))
         if str(order.id) in self.orders:
             raise Refused(f"order {order.id} already exists", code="conflict")
         self.orders[str(order.id)] = order
@@ -51,25 +52,23 @@ class Shop(Replicated, atomic=True):
 
     @command
     def change(self, order_id: UUID, changes: OrderChanges) -> Order:
-        order = self._existing(order_id).model_copy(update=changes.model_dump(exclude_unset=True))
-        self.orders[str(order_id)] = order
+        order = self.get(order_id)
+        for name in changes.model_fields_set:
+            setattr(order, name, getattr(changes, name))
         return order
 
-    @command(frees_space=True)
+    @command
     def delete(self, order_id: UUID) -> None:
         self.orders.pop(str(order_id), None)
 
     @query
     def get(self, order_id: UUID) -> Order:
-        return self._existing(order_id)
+        order = self.orders.get(str(order_id))
+        if order is None:
+            raise Refused(f"there is no order {order_id}", code="not_found")
+        return order
 
     @query
     def page(self, after: UUID | None, limit: int) -> list[Order]:
         rows = self.orders.scan(start=None if after is None else str(after))
         return list(islice((order for _, order in rows if order.id != after), limit))
-
-    def _existing(self, order_id: UUID) -> Order:
-        order = self.orders.get(str(order_id))
-        if order is None:
-            raise Refused(f"there is no order {order_id}", code="not_found")
-        return order

@@ -62,9 +62,7 @@ def batteries(node: Node) -> int:
 
 
 def orders(node: Node) -> int:
-    line = {"item": "tea", "count": 1, "price": "1"}
-    order = {"id": str(uuid.uuid4()), "placed": "2027-01-01T00:00:00Z", "customer": "ann", "lines": [line]}
-    _call(node, "place", json.dumps(order | {"status": "open", "note": None}))
+    _call(node, "place", json.dumps({"customer": "ann", "lines": [{"item": "tea", "price": "1"}]}))
     return len(_call(node, "page", "null", 100))
 
 
