@@ -213,7 +213,9 @@ _MAX_DETAILS_CHARS: Final = 3000
 
 #: The code of a datastore's call that needs something which the node's release of the application lacks.
 OTHER_RELEASE: Final = "raftify.other_release"
-_RETRYABLE_CODES: Final = ("raftify.no_state", OTHER_RELEASE)
+#: The code of a datastore's call that meets a stored value which that release can neither read nor keep.
+UNKNOWN_VALUE: Final = "raftify.unknown_value"
+_RETRYABLE_CODES: Final = ("raftify.no_state", OTHER_RELEASE, UNKNOWN_VALUE)
 
 
 class Refused(ApplyError):

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ..._calls.caller import Caller
 from ..._calls.calls import Path, beginning_of
-from ..._errors import ApplyError, LeadershipLost, RaftError
+from ..._errors import OTHER_RELEASE, ApplyError, LeadershipLost, RaftError, Refused
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
 from ..._model.task_reports import TaskReports
@@ -154,7 +154,9 @@ class AlarmClock:
             machine.check_time_report(await self._caller.propose(report, DEFAULT))
         except ApplyError as error:
             # A call that was overtaken by a new version or library format was not applied, and is retried.
-            if error.committed:
+            if error.committed and isinstance(error, Refused) and error.code == OTHER_RELEASE:
+                self._tasks.failed(task, f"its alarms stay set until another release leads: {error}", as_leader=True)
+            elif error.committed:
                 text = "an alarm handler failed, and will not be retried: %s"
                 NodeLog(self._raft.node_id).error(text, error, extra={"term": term})
                 self._tasks.failed(task, f"its alarms are lost: {error}. Fix the handler", as_leader=True)

@@ -50,13 +50,15 @@ class RowEncoder(ResultEncoder):
         self._reject_undeclared_sets(value)
         self._codec.round_trip(value, keep_ints=False)  # only this decoder checks constraints
 
-        decoded = self._zoned.convert(decode_with_zones(self._encode_zones(value)))
+        decoded = self._zoned.convert(decode_with_zones(encode_with_zones(value, self._kind)))
         if lost := loss(value, decoded):
             raise TypeError(f"it contains {lost}")
-        return self._encode_zones(decoded)
+        return encode_with_zones(decoded, self._kind)
 
-    def _encode_zones(self, value: Any) -> bytes:
-        return encode(ordered(value, digits=True, offsets=True, times=with_named_zone, models=self._kind.models))
+
+def encode_with_zones(value: Any, kind: Kind) -> bytes:
+    """Encodes a row without validating it."""
+    return encode(ordered(value, digits=True, offsets=True, times=with_named_zone, models=kind.models))
 
 
 class _ZonedDecoder:

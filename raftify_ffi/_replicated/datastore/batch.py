@@ -17,7 +17,7 @@ from msgspec import msgpack
 
 from ..._apply.host_faults import is_from_signal_handler
 from ..._apply.replies import text_of
-from ..._errors import QuotaExceeded, Refused
+from ..._errors import OTHER_RELEASE, UNKNOWN_VALUE, QuotaExceeded, Refused
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
 from ..definition.interface import ALARM_HANDLER
@@ -31,17 +31,19 @@ from ..table.keys import decode_float, decode_text
 from ..timed import MAX_ALARMS_PER_COMMAND, Timed
 from .binding import ALARMS, Binding
 from .changes import CommandChanges, entry_too_large
-from .entries import CancelAlarm, Entry, PassTime, encode_entry
+from .entries import AlarmFailure, CancelAlarm, Entry, PassTime, SetAlarm, encode_entry
 from .quota import BatchQuota
 from .undo import Savepoint, UndoLog
 
 #: The remaining commands wait for the next batch once this one has taken this long, or has this many bytes of entries.
 MAX_BATCH_SECONDS: Final = 0.02
 _MAX_BATCH_BYTES: Final = 4 << 20
-#: A time report has the text of its first failure. This keeps it within the slack that the engine allows a rewritten entry.
+#: A time report has the text of one failure. This keeps it within the slack that the engine allows a rewritten entry.
 _MAX_FAILURE_CHARS: Final = 500
-#: A bound on what an entry needs for cancelling an alarm, besides the name.
-_CANCEL_BYTES: Final = 16
+#: A bound on what an entry needs for cancelling or postponing an alarm, besides the name.
+_CANCEL_BYTES: Final = 24
+#: An alarm whose handler needs another release is set again with this delay. While it is due, the clock would not rest.
+_ALARM_RETRY_SECONDS: Final = 5.0
 
 _PASS_TIME: Final = Timed.pass_time.function
 
@@ -92,7 +94,7 @@ class BatchRun:
         self._entry_bytes = 0
         self._undo_log = UndoLog(machine.state)
         #: The encoded fields as the accepted commands have left them.
-        self._fields = binding.contents.fields.copy()
+        self._fields = binding.encoded_fields()
 
     def run(self) -> list[Verdict]:
         """An exception means that the node must stop."""
@@ -172,11 +174,15 @@ class BatchRun:
     ) -> tuple[CommandChanges, Entry]:
         """Runs a method as a transaction. Whether it raises or not, its changes stay until they are rolled back."""
         _, attributes = before
-        changes = CommandChanges(where, self._state, attributes, self._row_limit, self._undo_log)
+        changes = self._binding.new_changes(where, self._state, attributes, self._row_limit, self._undo_log)
         try:
             RUNNING.moment, RUNNING.changes = self._moment, changes
             result = method(self._state, argument)
             self._transactions.commit(self._state, changes)
+        except Exception:
+            if changes.unknown_value is not None:  # the command may have turned it into another error
+                raise changes.unknown_value from None
+            raise
         finally:
             RUNNING.moment = RUNNING.changes = None
             changes.release_rows()
@@ -224,11 +230,11 @@ class BatchRun:
     def _report_time(self, report: PassTime) -> bytes:
         """Fires the alarms that earlier reports have made due. Only applying this one shows whether its term counts.
 
-        The result is the text of the first handler's failure, or None. The clock reports again while an alarm is due.
+        The result is a handler's failure, or None. The clock reports again while an alarm is due.
         """
         entry = Entry(_PASS_TIME.__name__, b"", [], {}, [report], self._schema)
         room = self._max_entry_bytes - len(self._schema or b"")
-        failure = None
+        failures: list[AlarmFailure] = []
         is_first = True
 
         for name in self._due_alarms():
@@ -242,17 +248,21 @@ class BatchRun:
                 break
 
             room, is_first = room - size, False
-            entry.alarms += [CancelAlarm(name), *effects.alarms]
+            is_postponed = _needs_other_release(rejection)
+            ending = SetAlarm(name, _ALARM_RETRY_SECONDS) if is_postponed else CancelAlarm(name)
+            entry.alarms += [ending, *effects.alarms]
             entry.tables += effects.tables
             entry.fields |= effects.fields
-            self._quota.add(0, [CancelAlarm(name)])
+            self._quota.add(0, [ending])
             if changes is not None:
                 self._keep(changes, effects, self._growth_of(changes))
-            if rejection is not None and failure is None:
-                failure = rejection.text[:_MAX_FAILURE_CHARS].encode(errors="replace").decode()
+            if rejection is not None:
+                text = str(rejection.cause) if is_postponed else rejection.text
+                failures.append(AlarmFailure(text[:_MAX_FAILURE_CHARS].encode(errors="replace").decode(), is_postponed))
             if time.monotonic() > self._ends_at:
                 break
 
+        failure = min(failures, key=lambda one: one.is_postponed, default=None)  # a lost alarm matters more
         entry.result = msgpack.encode(failure)
         return self._accept(encode_entry(entry))
 
@@ -282,6 +292,11 @@ class BatchRun:
 def _call_handler(state: Timed, name: str) -> bytes:
     state.on_alarm(name)
     return b""
+
+
+def _needs_other_release(rejection: Rejection | None) -> bool:
+    cause = None if rejection is None else rejection.cause
+    return type(cause) is Refused and cause.code in (OTHER_RELEASE, UNKNOWN_VALUE)
 
 
 def _interrupts_node(error: BaseException) -> bool:

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import copy
 import inspect
-import operator
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 from typing import Any, Final, cast
 
@@ -25,7 +24,9 @@ from ..table.typed import Table
 from ..timed import Alarms, checked_alarm_name
 from .base import read_only_error
 from .contents import Contents, copied_alarms
+from .encoded_value import EncodedValue
 from .entries import AlarmChange, CancelAlarm, SetAlarm, SetEarlyAlarm
+from .older_changes import NewChanges, changes_for
 from .row_type import RowType, field_types
 from .schema import Field, Schema
 
@@ -41,6 +42,8 @@ class Binding:
         self.contents = contents
         #: The types of the usable fields that are not tables.
         self.field_types: dict[str, RowType] = {}
+        #: Creates the changes of one command.
+        self.new_changes: NewChanges = changes_for([])
         #: The name of each command in the log, by its function.
         self.command_names = {signature.function: name for name, signature in layout.commands.items()}
         self._state = state
@@ -63,6 +66,9 @@ class Binding:
                 continue
             attributes[field.name] = self._table(field) if field.is_table else self._value(field)
         vars(self._state).update(attributes)
+
+        tables = [cast(RowType, one.declared) for one in attributes.values() if isinstance(one, _GuardedTable)]
+        self.new_changes = changes_for([*tables, *self.field_types.values()])
 
     def _unusable(self, name: str, text: str) -> Any:
         self._add_descriptor(name)
@@ -101,15 +107,15 @@ class Binding:
                 attributes[name] = self._shown(name, data)
 
     def _shown(self, name: str, data: bytes) -> Any:
-        """Postpones decoding a value if that runs the application's code, or fails."""
+        """Postpones decoding a value if that runs the application's code or fails, or if a command must report it."""
         declared = self.field_types[name]
         hashes_records = declared.row.sets and declared.row.classes
-        if not (declared.row.hooks or hashes_records):
+        if not (declared.row.hooks or hashes_records or declared.has_unknown_fields):
             with suppress(Exception):  # such as a time zone that this machine lacks
                 return declared.decode(data)
 
         self._add_descriptor(name)
-        return _EncodedValue(declared, data)
+        return EncodedValue(declared, data)
 
     def _add_descriptor(self, name: str) -> None:
         cls = type(self._state)
@@ -121,15 +127,31 @@ class Binding:
         attributes = self._state.__dict__
         attributes[name] = _GuardedTable(copy.copy(attributes[name]._data), self._tables[name]._type, self._moment)
 
-    def release(self) -> None:
-        """Gives the object ordinary copies of the contents, which a migration may change."""
+    def release(self) -> Iterator[None]:
+        """Gives the object ordinary copies of the contents, which a migration may change. It works in steps.
+
+        The next schema has neither these defaults nor the retired fields, so each copy has exactly the class's fields.
+        """
         encoded = self.encoded_fields()
-        attributes = {name: declared.decode(encoded[name]) for name, declared in self.field_types.items()}
+        attributes = {name: one.own.decode(one.completed(encoded[name])) for name, one in self.field_types.items()}
         for name in self._layout.tables:
-            attributes[name] = copy.copy(vars(self._state)[name])
+            attributes[name] = yield from _completed_copy(vars(self._state)[name])
         if ALARMS in self._layout.parts:
             attributes[ALARMS] = copied_alarms(self.contents.alarms, self._moment)
         vars(self._state).update(attributes)
+
+
+def _completed_copy(table: Table[Any, Any]) -> Generator[None, None, Table[Any, Any]]:
+    declared = cast(RowType, table.declared)
+    copied = copy.copy(table)
+    copied.declared = declared.own
+
+    for piece in pieces(table.steps() if declared.may_have_other_fields else ()):
+        for key, row in piece.items():
+            if not declared.has_own_fields(row):
+                copied._data.put(key, declared.completed(row))
+        yield
+    return copied
 
 
 def fill_contents(
@@ -137,7 +159,7 @@ def fill_contents(
 ) -> Iterator[None]:
     """Copies the fields of an ordinary object into new contents, in steps. Raises `TypeError` for an invalid value.
 
-    `row_defaults` has the fields that the older rows of each table lack. A datastore's rows have all of theirs.
+    `row_defaults` has the fields that the older rows of each table lack. `Binding.release` has completed a datastore's.
     """
     attributes = vars(state)
     for name, declared in field_types(type(state).__name__, layout).items():
@@ -234,25 +256,6 @@ class _GuardedAlarms:
 # ---- fields that are decoded on first use, or unusable ---------------------------------------------------------------
 
 
-class _EncodedValue:
-    __slots__ = ("_data", "_declared", "_value")
-
-    def __init__(self, declared: RowType, data: bytes) -> None:
-        self._declared, self._data, self._value = declared, data, _MISSING
-
-    def value(self) -> Any:
-        if self._value is _MISSING:
-            self._value = self._declared.decode(self._data)
-        return self._value
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """A copy is the decoded value."""
-        return operator.getitem, ([self.value()], 0)
-
-    def __repr__(self) -> str:
-        return repr(self.value())
-
-
 class _UnusableField:
     """Stands in for a table or a field whose recorded type conflicts with this release's."""
 
@@ -277,7 +280,7 @@ class _DecodingField(FieldWrapper):
             raise AttributeError(self._name)
         if type(value) is _UnusableField:
             raise value.error()
-        return value.value() if type(value) is _EncodedValue else value
+        return value.value() if type(value) is EncodedValue else value
 
     def __set__(self, state: Any, value: Any) -> None:
         if type(previous := vars(state).get(self._name)) is _UnusableField:

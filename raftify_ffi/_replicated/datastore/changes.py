@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ..._errors import Refused
-from ..codec.compare import identical
+from ..codec.compare import is_immutable
 from ..definition.layout import Layout
 from ..size.arguments import MAX_RECORD_EXPANSION, value_meter
 from ..table.changes import Changes, RowLimit, _TableChanges
@@ -26,7 +26,8 @@ _ASSUMED_EXPANSION: Final = 8.0
 _MAX_TABLE_OVERHEAD: Final = 3
 
 _PAGING_ADVICE: Final = (
-    "page through the table with several calls, each of which handles a limited number of rows and returns the next key"
+    "page through the table with several calls, each of which handles a limited number of rows and returns the last key, "
+    "for scan(after=…)"
 )
 
 
@@ -43,6 +44,8 @@ class CommandChanges(Changes):
     """Limits the memory of the decoded rows. Unlike the limit of an atomic class, it may depend on the node."""
 
     _tables: dict[int, TableWrites]  # type: ignore[assignment]
+    #: Set once the command has met a value that this release cannot read or keep, even if it catches the error.
+    unknown_value: Refused | None = None
 
     def __init__(self, where: str, state: Any, fields: dict[str, Any], limit: RowLimit, undo_log: UndoLog) -> None:
         super().__init__(where, state, fields, limit)
@@ -64,8 +67,25 @@ class CommandChanges(Changes):
         return writes
 
     def write(self, table: TableBackedMapping[Any, Any], key: bytes, value: Any) -> None:
-        super().write(table, key, value)
+        try:
+            super().write(table, key, value)
+        except TypeError:  # the stored row may break the same constraint
+            writes = self._tables[id(table)]
+            data = writes.declared.encode_change(value, writes.rows.get(key))
+            self._assign(writes, key, value, data, data)
         self._check_memory(self._tables[id(table)])
+
+    def _assign(self, writes: TableWrites, key: bytes, value: Any, encoded: bytes, stored: bytes) -> None:
+        """Like `Changes.write`, for a value that has been encoded. `stored` may have further fields."""
+        writes.save(key)
+        writes.put(key, stored)
+
+        self._release(writes, key)
+        size = len(key) + len(encoded)
+        if writes.declared.has_mutable_rows:
+            self._hold_mutable(writes, key, value, encoded, size)
+        elif is_immutable(value):
+            self._hold_immutable(writes, key, value, encoded, size)
 
     def before_delete(self, table: TableBackedMapping[Any, Any], key: bytes) -> None:
         super().before_delete(table, key)
@@ -119,17 +139,9 @@ class CommandChanges(Changes):
         raise TypeError(f"{self.where} was undone, because it calls pass_time; set an alarm with no delay instead")
 
     def commit(self, attributes: dict[str, Any]) -> None:
-        try:
-            super().commit(attributes)
-        except TypeError:
-            self._release_unchanged_rows()  # a row that breaks a tighter constraint can still be read
-            super().commit(attributes)
-
-    def _release_unchanged_rows(self) -> None:
-        for changes in self._tables.values():
-            for key, (value, unchanged, _) in list(changes.held.items()):
-                if identical(value, changes.declared.decode(unchanged)):
-                    self._release(changes, key)
+        if self.unknown_value is not None:
+            raise self.unknown_value
+        super().commit(attributes)
 
     def changed_tables(self, layout: Layout, max_entry_bytes: int) -> list[TableChange]:
         found = []
@@ -156,9 +168,12 @@ class CommandChanges(Changes):
         found = {}
         for name, declared in types.items():
             if attributes[name] is not self.fields[name]:
-                found[name] = declared.encode(attributes[name])
+                found[name] = self._encode_field(name, declared, stored[name])
                 self.growth += len(found[name]) - len(stored[name])
         return found
+
+    def _encode_field(self, name: str, declared: RowType, previous: bytes) -> bytes:
+        return declared.encode(self.state.__dict__[name])
 
 
 @functools.lru_cache(maxsize=256)

@@ -50,6 +50,14 @@ class PassTime(_Array, tag="pass_time"):
 AlarmChange = SetAlarm | SetEarlyAlarm | CancelAlarm
 
 
+class AlarmFailure(_Array):
+    """The result of a time report in which a handler has failed. That of any other is None."""
+
+    text: str
+    #: Whether the alarm stays set, because its handler needs another release.
+    is_postponed: bool
+
+
 class Entry(_Array):
     """What one command has done on the leader."""
 
@@ -66,6 +74,7 @@ class Entry(_Array):
 
 _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder(Entry).decode
+decode_alarm_failure: Final = msgpack.Decoder(AlarmFailure | None).decode
 
 
 def encode_entry(entry: Entry) -> bytes:

@@ -12,10 +12,9 @@ from contextlib import suppress
 from typing import Annotated, Any, Final
 
 import msgspec
-from msgspec import msgpack
 
 from ..._apply.faults import LocalFault, is_node_fault
-from ..._errors import ApplyError, FormatTooNew, Refused, WrongDirectory
+from ..._errors import OTHER_RELEASE, ApplyError, FormatTooNew, Refused, WrongDirectory
 from ..._model.prepare import PrepareBatch, Verdict
 from ..._model.store_interface import Prepare
 from ..context import RESERVED_ATTRIBUTE
@@ -29,6 +28,7 @@ from ..machine.bootstrap import Bootstrap
 from ..machine.checkpoints import checked_afterwards
 from ..machine.machine import Machine
 from ..machine.next_state import stays_active
+from ..machine.slices import Slices
 from ..snapshot.chunks import ROW
 from ..versions.history import Versions
 from .advice import possible_rename_text
@@ -37,7 +37,7 @@ from .binding import ALARMS, Binding, fill_contents
 from .compatibility import Compatibility
 from .contents import Contents
 from .digests import ContentsDigests
-from .entries import ENTRY_PREFIX, decode_entry
+from .entries import ENTRY_PREFIX, decode_alarm_failure, decode_entry
 from .merging import Edit, as_recorded
 from .migration import migrated_contents
 from .schema import encode_schema, own_schema
@@ -150,8 +150,8 @@ class DatastoreMachine(Machine, Prepare):
         self._reached_index = index
 
     def check_time_report(self, result: bytes) -> None:
-        if self._binding is not None and (failure := msgpack.decode(result)) is not None:
-            raise ApplyError(failure)
+        if self._binding is not None and (failure := decode_alarm_failure(result)) is not None:
+            raise Refused(failure.text, code=OTHER_RELEASE) if failure.is_postponed else ApplyError(failure.text)
 
     def _check_owner(self) -> None:
         if vars(self.state)[RESERVED_ATTRIBUTE] is not self._moment:
@@ -250,7 +250,7 @@ class DatastoreMachine(Machine, Prepare):
 
             try:
                 if binding is not None:
-                    binding.release()
+                    await Slices().run(binding.release())
                 self._binding = self._measured = None
                 await self.activation.advance_to(version, index)
             except Exception as error:

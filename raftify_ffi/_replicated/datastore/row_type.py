@@ -3,49 +3,248 @@
 from __future__ import annotations
 
 import functools
+import re
 import typing
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from types import MappingProxyType
+from typing import Any, Final, NoReturn
 
 import msgspec
 
+from ..._errors import UNKNOWN_VALUE, Refused
 from ..codec.any_as_json import with_any_as_json
-from ..codec.rows import unconstrained_decoder
-from ..context import without_node
+from ..codec.compare import loss
+from ..codec.complete import CompletenessCheck
+from ..codec.rows import encode_with_zones, unconstrained_decoder
+from ..codec.values import Codec
+from ..context import RUNNING, outside_transaction, without_node
 from ..definition.layout import Layout
-from ..table.field import TableType
+from ..table.field import TableBackedMapping, TableType
 from ..table.typed import Table
-from .schema import Member
+from .constraints import violations
+from .encoders import DatastoreRowEncoder, reject_undeclared_members
+from .schema import Member, members_of
+from .stored_type import StoredType
+from .unknown_value import endangered_field, noted, unreadable_value
+
+_CODEC_ERRORS: Final = (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 
 
 class RowType(TableType):
     """Reads `Any` as `Json`, always keeps named time zones, and decodes rows that break a constraint."""
 
-    def __init__(self, where: str, annotation: Any) -> None:
+    #: Whether a stored record may have fields that this release does not declare.
+    has_unknown_fields = False
+
+    def __init__(self, where: str, annotation: Any, place: str | None = None) -> None:
+        """`place` names a value in messages, if that is not a row."""
         self._written = annotation
+        self._place = place or f"{where}[…]"
         if len(arguments := typing.get_args(annotation)) == 2:
             annotation = typing.get_origin(annotation)[arguments[0], with_any_as_json(arguments[1])]
         super().__init__(where, annotation)
-        self.row = self._value
-        self.decode = functools.partial(_decode, self.decode, unconstrained_decoder(where, self.row))
+        self.row = row = self._value
+        #: The type as the class declares it.
+        self.own = self
+        self._adapted: _AdaptedRowType | None = None
+
+        self._is_complete = CompletenessCheck(row.info).is_complete
+        self._decode_unconstrained = unconstrained_decoder(where, row)
+        if row.hooks:
+            self.decode = functools.partial(self._decode_with_hooks, Codec(row._replace(hidden=())))
+        else:
+            self.decode = functools.partial(_decode, self.decode, self._decode_unconstrained)
+
+        self._encode = DatastoreRowEncoder(row).encode
         if self.has_times:
             self._encode = functools.partial(without_node, self._encode)
+        #: Whether `encode` adds the defaults that only a dataclass holds, when the unchecked encoder would not.
+        self._encodes_class_defaults = row.dataclasses and (row.sets or row.hooks or row.unassigned)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return RowType, (self.where, self._written)
+        return RowType, (self.where, self._written, self._place)
+
+    # ---- the stored type ---------------------------------------------------------------------------------------------
+
+    @functools.cached_property
+    def stored(self) -> list[Member]:
+        """The type of the rows in the merged schema."""
+        return members_of(self.row.info)
+
+    @functools.cached_property
+    def stored_type(self) -> StoredType:
+        return StoredType(self._place, self.own.stored, self.stored, self.row.info)
 
     def for_stored(self, stored: list[Member]) -> RowType:
         """Returns the type for rows that have this type in the merged schema."""
-        return self
+        own = self.own
+        adapted = own._adapted
+        if adapted is None or adapted.stored != stored:
+            adapted = own._adapted = _AdaptedRowType(own, stored)
+        return adapted if adapted.differs else own
+
+    def on_unknown_key(self, value: str | int) -> NoReturn:
+        raise unreadable_value(f"a key of {self.where}", value)
+
+    # ---- rows --------------------------------------------------------------------------------------------------------
+
+    def _decode_with_hooks(self, codec: Codec, data: bytes) -> Any:
+        """`__post_init__` runs, but it cannot change a field, not even one that an old row lacks."""
+        with suppress(TypeError, msgspec.ValidationError):
+            value = codec.read(data)
+            if codec.encode(value) == data:
+                return value
+        return self._decode_unconstrained(data if self._is_complete(data) else self.completed(data))
 
     def encode_decoded(self, value: Any, data: bytes) -> bytes:
         try:
+            if self._encodes_class_defaults and not self._is_complete(data):
+                return self.encode(value)
             return super().encode_decoded(value, data)
         except TypeError:  # it breaks a constraint, which matters only if it is changed
             return data
 
+    def encode_change(self, value: Any, previous: bytes | None) -> bytes:
+        """Like `encode`, but a value may break a constraint if the `previous` row has it in the same field."""
+        try:
+            return self.encode(value)
+        except TypeError:
+            if previous is None or (data := self._encode_with_violations(value, previous)) is None:
+                raise
+            return data
 
-def _decode(decode: Any, decode_unconstrained: Any, data: bytes) -> Any:
+    def _encode_with_violations(self, value: Any, previous: bytes) -> bytes | None:
+        info = self.row.info
+        allowed = set(violations(info, self.decode(previous)))
+        if not allowed:
+            return None
+
+        try:
+            decoded = self._decode_unconstrained(encode_with_zones(value, self.row))
+            if loss(value, decoded) or not allowed.issuperset(violations(info, decoded)):
+                return None
+            reject_undeclared_members(decoded)
+            return self.stored_type.to_stored(encode_with_zones(decoded, self.row))
+        except _CODEC_ERRORS:
+            return None
+
+    def has_own_fields(self, data: bytes) -> bool:
+        """Whether every record in a row certainly has exactly the fields of this release. The check runs in C."""
+        return self._is_complete(data)
+
+    @property
+    def may_have_other_fields(self) -> bool:
+        return any(record.has_optional_fields for record in self.stored_type.all_records)
+
+    def completed(self, data: bytes) -> bytes:
+        """Returns a stored row with exactly the fields of this release, in an order that is the same on every node."""
+        return self.stored_type.without_classes.to_own(data)
+
+    def field_to_keep(self, data: bytes) -> str | None:
+        """Returns a name such as `User.nick` if a stored row has an unknown value that must not be lost."""
+        return None
+
+    # ---- assigning a whole table -------------------------------------------------------------------------------------
+
+    def shares_rows_of(self, other: TableType) -> bool:
+        needs_its_schema = isinstance(other, _AdaptedRowType) and other.stored != self.stored
+        return not needs_its_schema and super().shares_rows_of(other)
+
+    def replacement(self, old: Any, value: Any) -> TableBackedMapping[Any, Any]:
+        bound = getattr(old, "declared", None)
+        if isinstance(bound, _AdaptedRowType) and bound.own is self:
+            return bound.replacement(old, value)
+        return super().replacement(old, value)
+
+    def convert(self, value: Any) -> TableBackedMapping[Any, Any]:
+        """A command converts the rows of a table with another stored type one by one. Even a default may differ."""
+        changes = RUNNING.changes
+        source = value.declared if isinstance(value, Table) else None
+        if changes is None or changes.is_migration or not isinstance(source, RowType) or source.stored == self.stored:
+            return super().convert(value)
+
+        changes.before_copy(value)
+        for key, data in value.entries() if source.has_unknown_fields else ():
+            if field := source.field_to_keep(data):
+                problem = (
+                    f"{changes.where} was undone, because it copies {source.where}{value.label(key)} to {self.where}"
+                )
+                raise endangered_field(field, problem, "leave that row in its table")
+        try:
+            table = outside_transaction(super().convert, MappingProxyType(value))
+        except Refused as error:
+            if error.code == UNKNOWN_VALUE:
+                noted(error)
+            raise
+        changes.after_copy(value, table)
+        return table
+
+
+class _AdaptedRowType(RowType):
+    """The type of rows that a release with other fields, defaults or values may have written."""
+
+    def __init__(self, own: RowType, stored: list[Member]) -> None:
+        vars(self).update(vars(own), _adapted=None)
+        self.stored = stored
+        self.stored_type = StoredType(self._place, own.stored, stored, self.row.info)
+        self.decode = self._decode_stored
+
+        records, values = self.stored_type.all_records, self.stored_type.all_unknown_values
+        self.has_unknown_fields = any(record.unknown for record in records)
+        self._has_other_defaults = any(record.has_other_defaults for record in records)
+        self._has_other_order = any(record.has_other_order for record in records)
+        self._has_other_fields = self.has_unknown_fields or self._has_other_defaults
+        self.differs = self._has_other_fields or bool(values)
+        #: It can also match within other values.
+        self._find_unknown_value = re.compile(b"|".join(map(re.escape, values))).search if values else None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return RowType.for_stored, (self.own, self.stored)
+
+    def has_own_fields(self, data: bytes) -> bool:
+        return not self._has_other_order and self._is_complete(data)
+
+    def _decode_stored(self, data: bytes) -> Any:
+        may_have_unknown_value = self._find_unknown_value is not None and self._find_unknown_value(data)
+        if may_have_unknown_value or (self._has_other_fields and not self.has_own_fields(data)):
+            data = self.stored_type.to_own(data)
+        return self.own.decode(data)
+
+    def encode(self, value: Any) -> bytes:
+        data = super().encode(value)
+        may_lack_default = self._has_other_defaults and self.row.dataclasses
+        if self._has_other_order or (may_lack_default and not self._is_complete(data)):
+            return self.stored_type.to_stored(data)
+        return data
+
+    def encode_decoded(self, value: Any, data: bytes) -> bytes:
+        if not self._has_other_order:
+            return super().encode_decoded(value, data)
+        with suppress(TypeError):
+            return self.encode(value)
+        return data
+
+    def field_to_keep(self, data: bytes) -> str | None:
+        if not self.has_unknown_fields or self.has_own_fields(data):
+            return None
+        fields = (one.type.field_to_keep(one.unknown) for one in self.stored_type.find_records(data))
+        return next(filter(None, fields), None)
+
+    def replacement(self, old: Any, value: Any) -> TableBackedMapping[Any, Any]:
+        table = TableType.replacement(self, old, value)
+        if RUNNING.changes is None or not self.has_unknown_fields or isinstance(value, Table):
+            return table  # a table's rows bring their own unknown values
+
+        for key, _ in table.entries():
+            previous = old._data.get(key)
+            if previous is not None and (field := self.field_to_keep(previous)):
+                problem = f"{RUNNING.changes.where} was undone, because it overwrites {self.where}{table.label(key)}"
+                raise endangered_field(field, problem, "change that row in place")
+        return table
+
+
+def _decode(decode: Callable[[bytes], Any], decode_unconstrained: Callable[[bytes], Any], data: bytes) -> Any:
     try:
         return decode(data)
     except msgspec.ValidationError:
@@ -57,8 +256,9 @@ def _decode(decode: Any, decode_unconstrained: Any, data: bytes) -> Any:
 @functools.lru_cache(maxsize=256)
 def field_types(class_name: str, layout: Layout) -> dict[str, RowType]:
     """Returns the types of the fields that are not tables."""
-    return {
-        name: RowType(f"{class_name}.{name}", Table[str, kind.annotation])  # type: ignore[name-defined]
-        for name, kind in layout.fields.items()
-        if name not in layout.tables
-    }
+    found = {}
+    for name, kind in layout.fields.items():
+        if name not in layout.tables:
+            where = f"{class_name}.{name}"
+            found[name] = RowType(where, Table[str, kind.annotation], where)  # type: ignore[name-defined]
+    return found

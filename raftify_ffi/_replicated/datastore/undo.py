@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ..._apply.faults import LocalFault
+from ..codec.compare import difference
 from ..table.changes import _TableChanges, restore_attributes
 from ..table.field import TableBackedMapping
+from .row_type import RowType
 
 #: The memory for remembering a written key and its previous row, besides the bytes of the new row.
 _WRITTEN_KEY_BYTES: Final = 250
@@ -19,6 +21,8 @@ class TableWrites(_TableChanges):
     """What one command has done to one table."""
 
     __slots__ = ("memory", "size_before", "where", "written")
+
+    declared: RowType
 
     def __init__(self, where: str, table: TableBackedMapping[Any, Any]) -> None:
         super().__init__(table)
@@ -41,6 +45,26 @@ class TableWrites(_TableChanges):
             self.memory += _WRITTEN_KEY_BYTES + len(key)
         self.memory += len(data or b"")
         self.written[key] = data
+
+    def store_rows(self) -> None:
+        try:
+            super().store_rows()
+        except TypeError:  # a stored row may break a tighter constraint
+            for key, (value, unchanged, size) in self.held.items():
+                data = self.encode_held(key, value, unchanged)
+                if data != unchanged:
+                    self.held[key] = value, data, size
+                    self.put(key, data)
+
+    def encode_held(self, key: bytes, value: Any, unchanged: bytes) -> bytes:
+        """Returns `unchanged` unless the row has changed. Raises `TypeError` for a new value that is invalid."""
+        try:
+            return self.declared.encode(value)
+        except TypeError:
+            previous = self.declared.decode(unchanged)
+            if not difference(value, previous):
+                return unchanged
+        return self.declared.encode_change(value, unchanged)
 
     def changed_rows(self) -> dict[bytes, bytes | None]:
         """The table must not have been cleared."""

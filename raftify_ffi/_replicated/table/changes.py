@@ -193,6 +193,9 @@ class Changes:
             self._of(table).is_replaced = True
         self._follow_moved_tables()
 
+    def after_field_read(self, declared: Any, data: bytes, value: Any) -> None:
+        """Called when a datastore's field is read whose records may have fields that the release does not declare."""
+
     def _follow_moved_tables(self) -> None:
         """A table that was both copied and replaced has moved, as in a swap of two fields. Its objects move with it."""
         for source, copy in self._copies:
