@@ -13,6 +13,7 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from typing import Any
 
@@ -56,8 +57,10 @@ CLASSES = {cls.__name__: cls for cls in (AtomicShop, DatastoreShop)}
 WORKLOADS = {"store": ("stores an order", (ORDER,)), "edit": ("edits an order", ())}
 
 
-async def serve(cls: type[AtomicShop], node_id: int, peers: dict[int, str], directory: str) -> None:
-    """Answers each line of stdin with one line of JSON."""
+async def serve(cls: type[Any], answer: Callable[..., Awaitable[Any]]) -> None:
+    """Runs a process of `Nodes`, and answers each line of stdin with one line of JSON."""
+    node_id, directory = int(sys.argv[2]), sys.argv[4]
+    peers = {int(peer_id): address for peer_id, address in json.loads(sys.argv[3]).items()}
     config = Config(log_dir=directory, request_timeout=120, hung_program=120, raft_config=RaftConfig(election_tick=30))
     async with Raft.build(node_id, peers[node_id], cls(), config, peers) as raft:
         await raft.wait_for(ready=True, timeout=120)
@@ -83,29 +86,29 @@ async def answer(raft: Raft[Any], cls: type[AtomicShop], request: str) -> Any:
 
 
 class Nodes:
-    def __init__(self, name: str, stack: ExitStack) -> None:
+    def __init__(self, name: str, stack: ExitStack, program: str = __file__) -> None:
         peers = json.dumps({node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(free_ports(3), start=1)})
         self._processes = {}
         for node_id in (1, 2, 3):
-            arguments = [sys.executable, __file__, name, str(node_id), peers, str(DATA / name)]
+            arguments = [sys.executable, program, name, str(node_id), peers, str(DATA / name)]
             process = subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
             self._processes[node_id] = stack.enter_context(process)
             stack.callback(process.kill)
-        self._leader = self.ask(1, "leader")
+        self.leader = self.ask(1, "leader")
 
     def ask(self, node_id: int, request: str) -> Any:
         process = self._processes[node_id]
         print(request, file=process.stdin, flush=True)
         return json.loads(process.stdout.readline())
 
-    def cpu_seconds(self, workload: str) -> tuple[float, float]:
+    def cpu_seconds(self, workload: str, calls: int = ROWS) -> tuple[float, float]:
         """Returns the time of one call on the leader, and on a follower."""
         before = {node_id: self.ask(node_id, "cpu") for node_id in self._processes}
-        self.ask(self._leader, workload)
-        used = {node_id: (self.ask(node_id, "cpu") - start) / ROWS for node_id, start in before.items()}
-        if self.ask(1, "leader") != self._leader:
+        self.ask(self.leader, workload)
+        used = {node_id: (self.ask(node_id, "cpu") - start) / calls for node_id, start in before.items()}
+        if self.ask(1, "leader") != self.leader:
             raise SystemExit("bench: the leader has changed, so the figures do not count")
-        return used.pop(self._leader), statistics.mean(used.values())
+        return used.pop(self.leader), statistics.mean(used.values())
 
 
 def measure() -> None:
@@ -136,5 +139,4 @@ if __name__ == "__main__":
     if len(sys.argv) == 1:
         measure()
     else:
-        addresses = {int(node_id): address for node_id, address in json.loads(sys.argv[3]).items()}
-        asyncio.run(serve(CLASSES[sys.argv[1]], int(sys.argv[2]), addresses, sys.argv[4]))
+        asyncio.run(serve(CLASSES[sys.argv[1]], answer))

@@ -6,6 +6,7 @@ alternating windows.
     make bench BENCH="--archive [--windows 5]"
     make bench BENCH="--atomic"
     make bench BENCH="--datastore"
+    make bench BENCH="--indexes"
 
 A driver is one of ours, one for another library, or a folder with a program `node` (README.md). Figures are medians
 over the windows. The parentheses show ratios to the first driver in the same rounds: their median and interquartile
@@ -26,6 +27,7 @@ from pathlib import Path
 
 import atomic
 import datastores
+import indexes
 import records
 from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
@@ -173,6 +175,9 @@ def main() -> int:
         "--datastore", action="store_true", help="only the cost of datastores, which a run without drivers includes"
     )
     parser.add_argument(
+        "--indexes", action="store_true", help="only the cost of an index, which a run without drivers includes"
+    )
+    parser.add_argument(
         "--inflight",
         type=lambda text: [positive(number) for number in text.split(",")],
         default=[1, 256],
@@ -190,12 +195,14 @@ def main() -> int:
             parser.error(f"{name} stores only orders; add --records")
     if args.reads and {"c", *LOOKUPS}.isdisjoint(args.drivers or DEFAULT):
         parser.error(f"--reads needs one of these drivers: c, {', '.join(LOOKUPS)}")
-    measures_all = not (args.drivers or args.archive or args.records or args.atomic or args.datastore)
+    measures_all = not (args.drivers or args.archive or args.records or args.atomic or args.datastore or args.indexes)
     if args.atomic or measures_all:
         atomic.measure()
     if args.datastore or measures_all:
         datastores.measure()
-    if args.atomic or args.datastore:
+    if args.indexes or measures_all:
+        indexes.measure()
+    if args.atomic or args.datastore or args.indexes:
         return 0
 
     shutil.rmtree(DATA, ignore_errors=True)

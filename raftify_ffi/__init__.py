@@ -74,6 +74,7 @@ from ._errors import (
     StateDiverged,
     StorageError,
     TlsError,
+    UniqueViolation,
     WrongArgumentError,
     WrongDirectory,
 )
@@ -178,6 +179,8 @@ if TYPE_CHECKING:
     from ._replicated.datastore.base import Datastore
     from ._replicated.definition.methods import Command, Query, command, on_activation, query
     from ._replicated.definition.replicated import Replicated
+    from ._replicated.table.index_markers import Index, Unique
+    from ._replicated.table.index_view import IndexView
     from ._replicated.table.typed import Table
     from ._replicated.timed import Timed
     from ._run import run
@@ -281,6 +284,8 @@ _EXPORTS: Final = {
     "_replicated.datastore.base": ("Datastore",),
     "_replicated.definition.methods": ("Command", "Query", "command", "on_activation", "query"),
     "_replicated.definition.replicated": ("Replicated",),
+    "_replicated.table.index_markers": ("Index", "Unique"),
+    "_replicated.table.index_view": ("IndexView",),
     "_replicated.table.typed": ("Table",),
     "_replicated.timed": ("Timed",),
     "_run": ("run",),
@@ -337,6 +342,8 @@ __all__ = [
     "FormatTooNew",
     "HeldBack",
     "HistoryLost",
+    "Index",
+    "IndexView",
     "InitialRole",
     "InternalError",
     "InvalidArgument",
@@ -417,6 +424,8 @@ __all__ = [
     "Timed",
     "TlsConfig",
     "TlsError",
+    "Unique",
+    "UniqueViolation",
     "UnknownEvent",
     "Verification",
     "VersionChanged",

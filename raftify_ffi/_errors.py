@@ -329,6 +329,15 @@ class Refused(ApplyError):
         return self
 
 
+class UniqueViolation(Refused):
+    """A datastore's command was undone, because it gave two rows the same value in a `Unique` index.
+
+    The index's `get` also raises it, for a value whose duplicates are older than the index. `code` is
+    `raftify.unique_violation`. `data` has the names of the table and of the fields, as in
+    `{"table": "users", "fields": ["email"]}`, but no values.
+    """
+
+
 @contextmanager
 def suppress_refusal(code: str) -> Iterator[None]:
     """Continues after the block if it raises a `Refused` with this code."""

@@ -75,6 +75,9 @@ class ClassHost(MachineHost):
     def report_schema_conflict(self, text: str) -> None:
         self._reports.set_notice("schema", text, is_alarm=True)
 
+    def report_duplicates(self, text: str) -> None:
+        self._reports.set_notice("duplicates", text, is_alarm=False)
+
     def note_running_batch(self) -> None:
         self._batches += 1
         with suppress(RaftError):  # the node has stopped

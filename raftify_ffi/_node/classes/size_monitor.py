@@ -56,6 +56,7 @@ async def monitor_size(node: RunningNode, machine: Machine) -> None:
         if now - read_at >= _QUOTA_INTERVAL_S:
             read_at = now
             machine.node_host.refresh_quota()
+        machine.report_contents()
         node.report_state_size()  # with the room, which depends on that limit
         if size.is_current:
             node.tasks.succeeded("size_monitor")

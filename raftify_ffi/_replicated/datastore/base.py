@@ -15,7 +15,10 @@ from ..definition.methods import Method
 from ..definition.replicated import Replicated, layout_of, set_declared
 from ..definition.signature import Signature
 from ..formats import DATASTORE_FORMAT
+from ..table.field import TableType
+from ..table.index_markers import Index
 from .calls import across_releases
+from .indexes.declared import reject_indexes_in_records
 from .retired import check_retired, checked_entries
 from .row_type import RowType, field_types
 from .schema import schema_of
@@ -30,6 +33,11 @@ class _DatastoreRules(ClassRules):
 
     def method_signature(self, declared: Signature, method: Method[Any, Any, Any]) -> Signature:
         return across_releases(declared, method)
+
+    def add_indexes(self, table: TableType, indexes: list[Index]) -> None:
+        assert isinstance(table, RowType)
+        reject_indexes_in_records(table.where, table.row.info)
+        table.set_indexes(indexes)
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         _check_fields(cls.__name__, layout)

@@ -26,6 +26,7 @@ from .base import read_only_error
 from .contents import Contents, copied_alarms
 from .encoded_value import EncodedValue
 from .entries import AlarmChange, CancelAlarm, SetAlarm, SetEarlyAlarm
+from .index_building import attach_now
 from .older_changes import NewChanges, changes_for
 from .row_type import RowType, field_types
 from .schema import Field, Schema
@@ -79,6 +80,7 @@ class Binding:
         rows = self.contents.tables.get(field.name)
         rows = ByteTable() if rows is None else rows
         declared = cast(RowType, self._layout.tables[field.name]).for_stored(field.type[0].items[1])
+        attach_now(rows, declared)
 
         # The application may hold the previous object.
         table = self._tables.setdefault(field.name, _GuardedTable(rows, declared, self._moment))
@@ -125,7 +127,9 @@ class Binding:
     def guard_table(self, name: str) -> None:
         """Called after a command that has assigned an ordinary table. Undoing that command also undoes this."""
         attributes = self._state.__dict__
-        attributes[name] = _GuardedTable(copy.copy(attributes[name]._data), self._tables[name]._type, self._moment)
+        rows, declared = copy.copy(attributes[name]._data), cast(RowType, self._tables[name].declared)
+        attach_now(rows, declared)
+        attributes[name] = _GuardedTable(rows, declared, self._moment)
 
     def release(self) -> Iterator[None]:
         """Gives the object ordinary copies of the contents, which a migration may change. It works in steps.

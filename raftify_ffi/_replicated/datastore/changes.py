@@ -13,6 +13,7 @@ from ..size.arguments import MAX_RECORD_EXPANSION, value_meter
 from ..table.changes import Changes, RowLimit, _TableChanges
 from ..table.field import TableBackedMapping, TableType
 from .entries import AlarmChange, TableChange
+from .indexes.entries import size_with_indexes
 from .row_type import RowType
 from .undo import TableWrites, UndoLog
 
@@ -128,7 +129,7 @@ class CommandChanges(Changes):
 
     def release_rows(self) -> None:
         """Frees the decoded rows, which an undo does not need."""
-        self._last_value = None
+        self._last_value = self.watched_rows = None
         for changes in self._tables.values():
             changes.held.clear()
 
@@ -151,7 +152,6 @@ class CommandChanges(Changes):
             changes = self._tables.get(id(old))
             if table is old and changes is None:
                 continue
-            self.growth += table._data.size - (old._data.size if changes is None else changes.size_before)
 
             if table is old and changes is not None and changes.cleared is None:
                 if rows := changes.changed_rows():
@@ -160,6 +160,11 @@ class CommandChanges(Changes):
                 raise entry_too_large(self.where, max_entry_bytes)
             else:
                 found.append(TableChange(name, True, dict(table._data.scan())))
+                if table.declared.indexes is not None:
+                    table.declared.indexes.of(table._data)
+
+            size_before = size_with_indexes(old._data) if changes is None else changes.size_before
+            self.growth += size_with_indexes(table._data) - size_before
         return found
 
     def changed_fields(self, types: dict[str, RowType], stored: dict[str, bytes]) -> dict[str, bytes]:

@@ -24,7 +24,9 @@ class Contents(Measured):
         self.alarms = new_alarms(moment)
 
     def accounts(self) -> Iterable[Account]:
-        return (*self.tables.values(), self._fields_account, self.alarms._account, self.alarms._due)
+        observers = [table.observer for table in self.tables.values() if table.observer is not None]
+        indexes = [account for observer in observers for account in observer.accounts()]
+        return (*self.tables.values(), *indexes, self._fields_account, self.alarms._account, self.alarms._due)
 
     def set_field(self, name: str, data: bytes) -> None:
         self._fields_account.charge("", len(data) - len(self.fields.get(name, b"")))

@@ -38,6 +38,7 @@ from .compatibility import Compatibility
 from .contents import Contents
 from .digests import ContentsDigests
 from .entries import ENTRY_PREFIX, decode_alarm_failure, decode_entry
+from .index_building import build_indexes, duplicates_notice
 from .merging import Edit, as_recorded
 from .migration import migrated_contents
 from .schema import encode_schema, own_schema
@@ -194,6 +195,8 @@ class DatastoreMachine(Machine, Prepare):
         """Called whenever the recorded schema has changed. A conflict fails only the calls that meet it."""
         found = self._compatibility = Compatibility(self.declared, version, binding.contents.schema)
         binding.use_schema(found.schema, found.unusable_fields(is_starting=self.is_starting))
+        self._measured = _Measured()  # the ledger then finds the added tables and their indexes
+        self._measured.contents = binding.contents
 
         self.facts = self._class_facts
         if obstacle := found.obstacle_to_migration():
@@ -214,8 +217,6 @@ class DatastoreMachine(Machine, Prepare):
         interface = interface.in_format(max(interface.format, DATASTORE_FORMAT))
         self._binding = Binding(state, interface.layout, contents)
         self._use_schema(self._binding, interface.version)
-        self._measured = _Measured()
-        self._measured.contents = contents
 
         # A caller whose class still has markers omits the marked arguments that have their defaults.
         commands = interface.commands.items()
@@ -230,6 +231,17 @@ class DatastoreMachine(Machine, Prepare):
                 f"{interface.cls.__name__} does not define on_alarm(self, name), so its alarms stay set and never fire"
             )
             self.warn_once(text, text)
+
+    # ---- indexes -----------------------------------------------------------------------------------------------------
+
+    async def _build_indexes(self, interface: Interface, contents: Contents) -> None:
+        """Otherwise `_bind` would build them in a single step."""
+        found = Compatibility(self.declared, interface.version, contents.schema)
+        await Slices().run(build_indexes(contents, interface.layout, found))
+
+    def report_contents(self) -> None:
+        if self._binding is not None:
+            self.node_host.report_duplicates(duplicates_notice(self._binding.contents, self.interface.layout))
 
     # ---- migrations --------------------------------------------------------------------------------------------------
 
@@ -281,6 +293,7 @@ class DatastoreMachine(Machine, Prepare):
                 contents = await migrated_contents(
                     self.state, new.layout, self.versions.row_defaults, old.layout, contents
                 )
+            await self._build_indexes(new, contents)
             self._bind(new, self.state, contents)
         except MemoryError:
             raise
@@ -321,6 +334,7 @@ class DatastoreMachine(Machine, Prepare):
 
         async with self.work.install():
             contents = await ContentsReader(self._moment).read_chunks(chunks)
+            await self._build_indexes(interface, contents)
             await self.node_host.code_checks.check_snapshot(interface.version)
             self._install_contents(interface, head, contents)
 

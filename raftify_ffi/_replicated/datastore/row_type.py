@@ -21,9 +21,11 @@ from ..codec.values import Codec
 from ..context import RUNNING, outside_transaction, without_node
 from ..definition.layout import Layout
 from ..table.field import TableBackedMapping, TableType
+from ..table.index_markers import Index
 from ..table.typed import Table
 from .constraints import violations
 from .encoders import DatastoreRowEncoder, reject_undeclared_members
+from .indexes.declared import DeclaredIndexes
 from .schema import Member, members_of
 from .stored_type import StoredType
 from .unknown_value import endangered_field, noted, unreadable_value
@@ -36,6 +38,7 @@ class RowType(TableType):
 
     #: Whether a stored record may have fields that this release does not declare.
     has_unknown_fields = False
+    indexes: DeclaredIndexes | None
 
     def __init__(self, where: str, annotation: Any, place: str | None = None) -> None:
         """`place` names a value in messages, if that is not a row."""
@@ -63,7 +66,13 @@ class RowType(TableType):
         self._encodes_class_defaults = row.dataclasses and (row.sets or row.hooks or row.unassigned)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return RowType, (self.where, self._written, self._place)
+        return RowType, (self.where, self._written, self._place), self.indexes and self.indexes.markers
+
+    def set_indexes(self, markers: list[Index]) -> None:
+        """Raises `TypeError` unless the rows can have these indexes."""
+        self.indexes = DeclaredIndexes(self.where, markers, self.row.info) if markers else None
+
+    __setstate__ = set_indexes
 
     # ---- the stored type ---------------------------------------------------------------------------------------------
 
@@ -187,6 +196,7 @@ class _AdaptedRowType(RowType):
     def __init__(self, own: RowType, stored: list[Member]) -> None:
         vars(self).update(vars(own), _adapted=None)
         self.stored = stored
+        self.indexes = own.indexes and own.indexes.for_stored(stored)
         self.stored_type = StoredType(self._place, own.stored, stored, self.row.info)
         self.decode = self._decode_stored
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ..table.field import TableType
+from ..table.index_markers import Index
 from .atomic_classes import check_atomic_fields
 from .layout import Layout
 from .methods import Method
@@ -24,6 +25,14 @@ class ClassRules:
     def method_signature(self, declared: Signature, method: Method[Any, Any, Any]) -> Signature:
         """Returns the signature to use for a method's calls."""
         return declared
+
+    def add_indexes(self, table: TableType, indexes: list[Index]) -> None:
+        """Called for each table. Raises `TypeError` if it cannot have these indexes."""
+        if indexes:
+            raise TypeError(
+                f"{table.where} has {indexes[0]!r}, but only a datastore can have indexes; derive the class from "
+                "Datastore, or keep a second table whose keys are those values"
+            )
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         """Raises `TypeError` if the class cannot have these fields or markers."""

@@ -29,6 +29,7 @@ from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attribut
 from ..formats import NEWEST_FORMAT, ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
+from ..table.index_markers import reject_misplaced_index, split_indexes
 from .atomic_classes import first_atomic_version, takes_keyword
 from .class_rules import ClassRules
 from .direct_calls import wrap_methods
@@ -147,6 +148,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         elif marker is not None:
             added[field] = marker
         annotation = filled(annotation, given[home_of(cls, field)])
+        annotation, indexes = split_indexes(annotation)
+        reject_misplaced_index(where, annotation)
         if (part := _part(where, field, annotation)) is not None:
             if field in removed:
                 raise TypeError(f"{where}: a library format can remove the fields of a part, but not the part")
@@ -159,6 +162,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 and TableBackedMapping in origin.__mro__
             ):
                 tables[field] = cls.__raftify_rules__.table_type(where, annotation)
+                cls.__raftify_rules__.add_indexes(tables[field], indexes)
                 annotation = tables[field].as_dict
                 if field in added:
                     added[field] = added[field]._replace(default=tables[field].new)

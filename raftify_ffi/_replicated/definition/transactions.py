@@ -41,6 +41,7 @@ class Transactions:
         self._shapes = {name: Shape(kind) for name, kind in layout.fields.items() if name not in layout.tables}
         #: For each field, the classes whose values need no check.
         self._always_valid = {name: _always_valid_classes(kind) for name, kind in layout.fields.items()}
+        self._indexes = {name: table.indexes for name, table in layout.tables.items() if table.indexes is not None}
 
     def run(
         self, where: str, state: Any, method: Callable[[Any, Any], T], argument: Any, limit: RowLimit | None = None
@@ -80,7 +81,13 @@ class Transactions:
         if len(attributes) != len(before):
             self._check_new_attributes(changes.where, state, attributes.keys() - before.keys())
 
+        if self._indexes:
+            changes.check_rows = self._check_unique
         changes.commit(attributes)
+
+    def _check_unique(self, changes: Changes) -> None:
+        for name, indexes in self._indexes.items():
+            indexes.check_unique(changes, name)
 
     def _check_new_attributes(self, where: str, state: Any, names: set[str]) -> None:
         if undeclared := names - self._layout.attributes:

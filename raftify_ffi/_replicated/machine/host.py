@@ -40,6 +40,9 @@ class MachineHost:
     def report_schema_conflict(self, text: str) -> None:
         """Called with the reason why this release cannot use a part of a datastore, or with `""` if it can use all."""
 
+    def report_duplicates(self, text: str) -> None:
+        """Called with the existing duplicates in a datastore's unique indexes, or with `""` if there are none."""
+
     def note_running_batch(self) -> None:
         """Called before a datastore runs a batch, which may block the event loop (S42, choice of leader)."""
 

@@ -219,6 +219,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def state_size(self) -> int:
         return self.size.estimate()
 
+    def report_contents(self) -> None:
+        """Passes the host what the status shows about the state. Called soon after that has changed."""
+
     def room(self) -> int | None:
         return self.limits.room()
 

@@ -3,6 +3,7 @@
 - `byte_table.py`: the sorted map of bytes.
 - `keys.py`: encodings that preserve the order of keys.
 - `field.py`: fields that hold a table. `typed.py`: `Table`, the field type for applications.
+- `index_markers.py`: `Index` and `Unique`. `index_view.py`: what `Table.by` returns. Datastores implement them.
 - `changes.py`: what a transaction of an atomic class has changed.
 - `row_log.py`: the rows that a command has used, for the warning about changes in place.
 - `table_dict.py`: shows applications a table of the kit as a dict.

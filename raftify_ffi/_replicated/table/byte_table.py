@@ -18,7 +18,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, pairwise, repeat
 from os.path import commonprefix
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from ..._capacity.ledger import Account
 from ..codec.table_types import TableBacked
@@ -52,10 +52,25 @@ def entry_size(key_length: int, value_length: int) -> int:
     return int(_PAGE_FACTOR * (inline + len(_LARGE))) + key_length + value_length + _LARGE_OVERHEAD_BYTES
 
 
+class WriteObserver(Protocol):
+    """Keeps data that is derived from a table's entries, such as an index."""
+
+    def after_write(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
+        """None stands for a missing entry."""
+
+    def after_reset(self, rows: ByteTable) -> None:
+        """Called when any number of entries have changed."""
+
+    def before_swap(self, other: ByteTable) -> None: ...
+
+    def accounts(self) -> Iterable[Account]:
+        """Returns the accounts of that data. It does not count towards the size of the table."""
+
+
 class ByteTable(TableBacked, Account):
     """The table is its own account. A write may give the `name` to which its growth is charged."""
 
-    __slots__ = ("_bounds", "_changes", "_large", "_length", "_pages", "is_damaged")
+    __slots__ = ("_bounds", "_changes", "_large", "_length", "_pages", "is_damaged", "observer")
 
     def __init__(self) -> None:
         super().__init__()
@@ -70,6 +85,8 @@ class ByteTable(TableBacked, Account):
         self._changes = 0
         #: Whether a write has run out of memory halfway, which can leave the pages or the length wrong.
         self.is_damaged = False
+        #: A copy of the table has none.
+        self.observer: WriteObserver | None = None
 
     def __len__(self) -> int:
         return self._length
@@ -116,7 +133,7 @@ class ByteTable(TableBacked, Account):
         Account.__init__(self)
         self._pages, self._large, self._bounds, self._length, page_bytes, size = state
         self.size, self._changes = _PAGE_FACTOR * page_bytes + size, 0
-        self.is_damaged = False
+        self.is_damaged, self.observer = False, None
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -128,6 +145,15 @@ class ByteTable(TableBacked, Account):
         at += len(head)
         stored = page[at : page.find(_START, at)]
         return self._large[number][key] if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
+
+    def has_prefix(self, prefix: bytes) -> bool:
+        """Returns whether any key starts with `prefix`, which must not be empty. It decodes no page."""
+        number, head = bisect_right(self._bounds, prefix), _START + prefix.replace(b"\0", _ZERO)
+        if head in self._pages[number]:
+            return True
+        return (
+            number < len(self._bounds) and self._bounds[number].startswith(prefix) and head in self._pages[number + 1]
+        )
 
     def first_key(self) -> bytes | None:
         return _key_of(min(self._pages[0][2:-2].split(_START))) if self._length else None
@@ -203,6 +229,8 @@ class ByteTable(TableBacked, Account):
                     if ledger.by_prefix and self.counts_by_prefix:
                         ledger.charge_prefix(name, growth)
             self._changes += 1
+            if self.observer is not None:
+                self.observer.after_write(key, old, value)
             if len(new) > _MAX_PAGE_BYTES:
                 self._split(number, head[2:] if old is None else b"")
         except MemoryError:
@@ -228,6 +256,8 @@ class ByteTable(TableBacked, Account):
             self._length -= 1
             self.charge(name, _PAGE_FACTOR * (start - end) - large_bytes)
             self._changes += 1
+            if self.observer is not None:
+                self.observer.after_write(key, old, None)
             if len(page) < _MAX_PAGE_BYTES // 4 and self._bounds:
                 self._join(max(number - 1, 0))
         except MemoryError:
@@ -254,14 +284,20 @@ class ByteTable(TableBacked, Account):
         self._changes += 1
         self._pages[-1], self._large[-1] = page, (self._large[-1] | large) or _NO_LARGE_VALUES
         self._split(len(self._bounds))
+        if self.observer is not None:
+            self.observer.after_reset(self)
 
     def clear(self) -> None:
         self._pages, self._large, self._bounds, self._length = [_START], [_NO_LARGE_VALUES], [], 0
         self.resize(0)
         self._changes += 1
+        if self.observer is not None:
+            self.observer.after_reset(self)
 
     def swap(self, other: ByteTable) -> None:
-        """Exchanges the entries of two tables, in constant time."""
+        """Exchanges the entries of two tables, in constant time. If only one has an observer, it must be this one."""
+        if self.observer is not None:
+            self.observer.before_swap(other)
         mine, size = (self._pages, self._large, self._bounds, self._length), self.size
         self._pages, self._large, self._bounds, self._length = other._pages, other._large, other._bounds, other._length
         other._pages, other._large, other._bounds, other._length = mine

@@ -71,6 +71,15 @@ class _TableChanges:
                 self.held[key] = value, data, size
                 self.put(key, data)
 
+    def store_row(self, key: bytes) -> None:
+        """Like `store_rows`, for one held row."""
+        held, self.held = self.held, {key: self.held[key]}
+        try:
+            self.store_rows()
+            held.update(self.held)
+        finally:
+            self.held = held
+
     def move_rows_to(self, copy: _TableChanges) -> None:
         """Makes a copy of the table hold its objects, for the rows that are still the same in both."""
         for key in list(self.held):
@@ -95,6 +104,10 @@ class Changes:
     is_migration = False
     #: Stays true even if the method catches the error.
     is_too_large = False
+    #: Called by `commit` once the rows are stored. It may reject the transaction.
+    check_rows: Callable[[Changes], None] | None = None
+    #: What the lookups in indexes have seen of the held rows (`datastore/indexes/held_rows.py`).
+    watched_rows: dict[Any, Any] | None = None
 
     def __init__(self, where: str, state: object, fields: dict[str, Any], limit: RowLimit) -> None:
         #: The name of the method, for messages.
@@ -259,6 +272,8 @@ class Changes:
         except TypeError as error:
             text = f"{self.where} was undone, because it left an invalid row: {error}"
             raise blame(self.where, TypeError(text)) from None
+        if self.check_rows is not None:
+            self.check_rows(self)
 
         try:
             for change in self.postponed:

@@ -28,6 +28,7 @@ from ..codec.zones import decode_with_zones, has_named_zones
 from ..context import RUNNING, outside_transaction
 from ..formats import INACTIVE_ROW_FIELD_FORMAT
 from .byte_table import ByteTable
+from .index_view import FieldIndexes
 from .keys import KeyCodec, has_only_original_types, key_codec
 from .table_dict import TableDict
 
@@ -44,6 +45,9 @@ Step = tuple[Any, Any, int] | None
 
 class TableType:
     """The declared type of one field, such as `Table[str, User]`."""
+
+    #: Only the table of a datastore can have any.
+    indexes: FieldIndexes | None = None
 
     def __init__(self, where: str, annotation: Any) -> None:
         self.where, self._annotation = where, annotation

@@ -9,6 +9,8 @@ from ..context import RUNNING
 from ..formats import SHORT_BOUND_FORMAT
 from .byte_table import ByteTable, end_of_prefix
 from .field import TableBackedMapping, TableType
+from .index_markers import quoted
+from .index_view import IndexView
 from .keys import KeyCodec
 from .row_log import RowUse
 
@@ -179,6 +181,20 @@ class Table(TableBackedMapping[K, V]):
     ) -> int:
         """Returns the number of rows that `scan` would yield. It decodes neither rows nor keys."""
         return self._data.count(*self._range(start, stop, prefix))
+
+    def by(self, *fields: str) -> IndexView[K, V]:
+        """Returns the rows in the order of an index. Only a `Datastore` can declare one, with `Index` or `Unique`.
+
+        Args:
+            fields: The fields of that index, in the same order.
+        """
+        declared = self._type
+        if declared.indexes is None:
+            raise TypeError(
+                f"{declared.where} has no indexes; in a Datastore, declare it as "
+                f"Annotated[Table[…], Index({quoted(fields) or '…'})]"
+            )
+        return declared.indexes.view(self, fields)
 
     def _range(
         self, start: Any, stop: Any, prefix: Any, reverse: bool = False, after: Any = None

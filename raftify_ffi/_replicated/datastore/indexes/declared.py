@@ -1,0 +1,129 @@
+"""The indexes that a datastore declares for one table, and the rules for such a declaration."""
+
+from __future__ import annotations
+
+import copy
+import typing
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from msgspec import inspect as seen
+
+from ...codec.records import class_of
+from ...table.byte_table import ByteTable
+from ...table.changes import Changes
+from ...table.index_markers import Index, Unique, quoted, reject_misplaced_index
+from ...table.typed import Table
+from ..schema import Member, flattened, members_of, type_text
+from .entries import IndexDefinition, TableIndexes, attach_indexes, indexes_of
+from .row_reader import RowReader, field_type
+from .unique import check_transaction
+from .values import value_codec
+from .view import TableIndexView
+
+_SUPPORTED_TYPES: Final = (
+    "str, bytes, int, bool, float, Decimal, UUID, datetime, date, an enum, a Literal or a fixed-length tuple of those, "
+    "with or without None"
+)
+
+
+class DeclaredIndexes:
+    """Raises `TypeError` unless rows of this type can have these indexes."""
+
+    def __init__(self, where: str, markers: list[Index], row: seen.Type) -> None:
+        self._where = where
+        self.markers = markers
+        records = [one for one in flattened(row) if not isinstance(one, seen.NoneType)]
+        members = members_of(row)
+        #: Whether a row may be a dict, whose fields are not attributes.
+        self._has_dicts = any(isinstance(one, seen.TypedDictType) for one in records)
+
+        #: The name under which each indexed field is stored.
+        self._stored_names: dict[str, str] = {}
+        for number, marker in enumerate(markers):
+            if any(marker.fields == other.fields for other in markers[:number]):
+                raise TypeError(
+                    f"{where} has two indexes on {quoted(marker.fields)}; remove one. Unique is an index too"
+                )
+            for name in marker.fields:
+                self._stored_names[name] = _stored_name(f"{where}: {marker!r}", records, name)
+                _check_type(f"{where}: {marker!r}", name, field_type(members, self._stored_names[name]))
+
+        self._definitions = self._definitions_for(members)
+        self._has_unique = any(isinstance(marker, Unique) for marker in markers)
+
+    def _definitions_for(self, row: list[Member]) -> list[IndexDefinition]:
+        definitions = []
+        for marker in self.markers:
+            reader = RowReader(row, [self._stored_names[name] for name in marker.fields])
+            definitions.append(IndexDefinition(marker.fields, isinstance(marker, Unique), reader))
+        return definitions
+
+    def for_stored(self, row: list[Member]) -> DeclaredIndexes:
+        """Returns the indexes for rows that have this type in the merged schema, with its recorded defaults."""
+        other = copy.copy(self)
+        other._definitions = self._definitions_for(row)
+        return other
+
+    def attach(self, rows: ByteTable) -> Iterator[None]:
+        """Builds the indexes of these rows in short steps, unless they exist."""
+        return attach_indexes(rows, self._definitions)
+
+    def of(self, rows: ByteTable) -> TableIndexes:
+        return indexes_of(rows, self._definitions)
+
+    def view(self, table: Table[Any, Any], fields: tuple[str, ...]) -> TableIndexView:
+        for marker in self.markers:
+            if marker.fields == fields:
+                return TableIndexView(table, self.of(table._data), fields, self._has_dicts)
+
+        declared = " or ".join(f"by({quoted(marker.fields)})" for marker in self.markers)
+        raise TypeError(
+            f"{self._where} has no index on {quoted(fields) or 'no fields'}; use {declared}, or add "
+            f"Index({quoted(fields) or '…'}) to its annotation"
+        )
+
+    def check_unique(self, changes: Changes, name: str) -> None:
+        table = changes.state.__dict__[name]
+        if self._has_unique and (table is not changes.fields.get(name) or id(table) in changes._tables):
+            check_transaction(changes, name, table.declared.indexes.of(table._data))
+
+
+def _stored_name(where: str, records: list[Any], name: str) -> str:
+    if not records or not all(hasattr(one, "fields") for one in records):
+        raise TypeError(f"{where} needs rows with named fields; store a dataclass, a model or another record")
+
+    stored = set()
+    for record in records:
+        names = {field.name: field.encode_name for field in record.fields}
+        if name not in names:
+            raise TypeError(
+                f"{where} names {name}, which is not a field of {class_of(record).__name__}; use one of "
+                f"{', '.join(names)}. To index a nested or computed value, store it in a field of its own"
+            )
+        stored.add(names[name])
+
+    if len(stored) > 1:
+        raise TypeError(f"{where} names {name}, which the records of the union store under different names; use one")
+    return stored.pop()
+
+
+def _check_type(where: str, name: str, members: list[Member]) -> None:
+    try:
+        value_codec(members)
+    except TypeError:
+        raise TypeError(
+            f"{where} names {name}, which is {type_text(members)}; an indexed field must be {_SUPPORTED_TYPES}"
+        ) from None
+
+
+def reject_indexes_in_records(where: str, row: seen.Type) -> None:
+    """A marker on the field of a row would be ignored."""
+    for record in flattened(row):
+        hints: dict[str, Any] = {}
+        if hasattr(record, "fields"):
+            with suppress(NameError, TypeError):  # the class may refer to local names
+                hints = typing.get_type_hints(class_of(record), include_extras=True)
+        for name, hint in hints.items():
+            reject_misplaced_index(f"{where}: {class_of(record).__name__}.{name}", hint)

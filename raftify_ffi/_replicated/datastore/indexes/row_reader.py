@@ -1,0 +1,83 @@
+"""Reads the fields of one index from a stored row. It skips the other fields, and runs no code of the application."""
+
+from __future__ import annotations
+
+import functools
+import operator
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+from msgspec import msgpack
+
+from ..schema import NONE, Field, Member
+from .values import value_codec
+
+
+class RowReader:
+    """`row` is the type of the rows, whose records must all have fields with these stored names.
+
+    Raises `TypeError` if one of those cannot be indexed.
+    """
+
+    def __init__(self, row: list[Member], names: Sequence[str]) -> None:
+        records = [member for member in row if member.kind != NONE]
+        self.codecs = [value_codec(field_type(records, name)) for name in names]
+        self._encoders = [codec.encode_stored for codec in self.codecs]
+        self._nones = (None,) * len(names)
+
+        structs = [_struct_for(record, names) for record in records]
+        self._decode = msgpack.Decoder(functools.reduce(operator.or_, structs) | None).decode
+        self._get_values = operator.attrgetter(*map(_attribute, range(len(names))))
+
+        #: Readers for which this is equal give each row the same bytes.
+        self.signature = [codec.name for codec in self.codecs], [_places_in(record, names) for record in records]
+
+    def read(self, row: bytes) -> tuple[Any, ...]:
+        """Returns the values as they are stored. A missing one is its recorded default."""
+        record = self._decode(row)
+        if record is None:
+            return self._nones
+        values = self._get_values(record)
+        return (values,) if len(self._nones) == 1 else values
+
+    def encode(self, stored: tuple[Any, ...]) -> bytes:
+        """Encodes a result of `read`."""
+        return b"".join([encode(value) for encode, value in zip(self._encoders, stored)])
+
+
+def field_type(records: list[Member], name: str) -> list[Member]:
+    """Returns the types that a field has in any of the records."""
+    return [member for record in records for field in record.fields if field.name == name for member in field.type]
+
+
+def _attribute(number: int) -> str:
+    return f"value{number}"
+
+
+def _places_in(record: Member, names: Sequence[str]) -> list[tuple[Any, ...]]:
+    return [
+        (record.identity, position if record.is_array else field.name, names.index(field.name), field.default)
+        for position, field in enumerate(record.fields)
+        if field.name in names
+    ]
+
+
+def _struct_for(record: Member, names: Sequence[str]) -> Any:
+    """Returns a class that decodes these fields of a record."""
+    fields: list[tuple[str, Any, Any]] = []
+    for position, field in enumerate(record.fields):
+        if field.name in names:
+            fields.append((_attribute(names.index(field.name)), Any, _struct_field(field, record.is_array)))
+        elif record.is_array:
+            fields.append((f"skipped{position}", msgspec.Raw, None))
+
+    tag_field, tag = record.tag or (None, None)
+    return msgspec.defstruct("Row", fields, array_like=record.is_array, tag_field=tag_field, tag=tag, kw_only=True)
+
+
+def _struct_field(field: Field, is_in_array: bool) -> Any:
+    name = None if is_in_array else field.name
+    if field.default is None:  # a `TypedDict` may lack it, and a Struct may leave it unset
+        return msgspec.field(name=name, default=None)
+    return msgspec.field(name=name, default_factory=functools.partial(msgpack.decode, field.default))

@@ -1,0 +1,298 @@
+"""Indexes on a leader and a follower: their size, and what releases, alarms and migrations do to them."""
+
+import asyncio
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Annotated
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from raftify_ffi import Datastore, Index, QuotaExceeded, Replicated, Table, Timed, Unique, UniqueViolation, command
+from raftify_ffi._model.prepare import FULL
+from raftify_ffi._replicated.codec import zones
+from raftify_ffi._replicated.datastore.entries import decode_alarm_failure
+from raftify_ffi._replicated.datastore.indexes.entries import IndexEntries
+from raftify_ffi._replicated.datastore.machine import new_machine
+from raftify_ffi._replicated.machine import slices
+from raftify_ffi.testing._states import snapshot_of
+from support.replicated.datastore_releases import load
+from support.replicated.datastores import Pair, digest_of
+
+
+@dataclass
+class User:
+    email: str
+    note: str = ""
+    seen: datetime | None = None
+
+
+class Plain(Datastore, Timed, name="Desk"):
+    users: Table[int, User]
+
+    @command
+    def put(self, key: int, email: str, note: str = "", zone: str | None = None) -> None:
+        self.users[key] = User(email, note, None if zone is None else datetime.now(ZoneInfo(zone)))
+
+    @command
+    def fill(self, count: int) -> None:
+        self.users = {key: User(f"user-{key}") for key in range(count)}
+
+    @command
+    def remove(self, key: int) -> None:
+        del self.users[key]
+
+    @command
+    def remind(self, name: str) -> None:
+        self.alarms.set(name, 1)
+
+    def on_alarm(self, name: str) -> None:
+        old, new = name.split(" to ")
+        self.users.by("email").get(old).email = new
+
+
+class Indexed(Plain, name="Desk"):
+    users: Annotated[Table[int, User], Unique("email"), Index("seen")]
+
+
+def emails(machine):
+    return [user.email for _, user in machine.state.users.by("email").scan()]
+
+
+async def chunks_of(machine):
+    yield await snapshot_of(machine)
+
+
+async def test_indexes_count_towards_the_size_and_towards_nothing_that_nodes_compare():
+    pair = Pair(Indexed, Plain)
+    assert pair.leader.facts.supported_versions == pair.follower.facts.supported_versions
+    assert pair.leader.bootstrap.entry == pair.follower.bootstrap.entry
+    empty = pair.leader.state_size()
+
+    pair.call(Plain.fill, 100)
+    assert await digest_of(pair.leader) == await digest_of(pair.follower)
+    assert await snapshot_of(pair.leader) == await snapshot_of(pair.follower)
+    assert pair.leader.state.users.size == pair.follower.state.users.size
+    size = pair.leader.state_size()
+    assert size > pair.follower.state_size() + 100 * len("user-00")
+
+    await pair.restart(Indexed)
+    assert pair.leader.state_size() == size
+    pair.call(Plain.fill, 0)
+    assert pair.leader.state_size() == empty
+
+
+def test_the_quota_counts_what_a_command_adds_to_an_index():
+    pair = Pair(Indexed)
+    pair.call(Plain.put, 1, "a", "x" * 20)
+    (same_row_size,) = pair.prepare(pair.encode(Plain.put, 1, "a" * 11, "x" * 10), is_full=True)
+    (deletion,) = pair.prepare(pair.encode(Plain.remove, 1), is_full=True)
+    assert same_row_size is FULL and isinstance(deletion, bytes)
+
+
+@pytest.mark.parametrize("method", ["put", "fill"])
+def test_the_leader_predicts_the_growth_of_its_indexes(method):
+    def run(quota):
+        pair = Pair(Indexed)
+        pair.call(Plain.fill, 10)
+        pair.leader.node_host.refresh_quota = lambda: pair.leader.size.set_limit(quota, True)
+        arguments = [(20, "a" * 5000), (21, "b" * 5000)] if method == "put" else [(200,), (400,)]
+        outcomes = pair.commit(*(pair.encode(getattr(Plain, method), *one) for one in arguments))
+        return outcomes[-1], pair.leader.state_size()
+
+    _, size = run(None)
+    assert isinstance(run(size + 10)[0], bytes)
+    assert isinstance(run(size - 10)[0], QuotaExceeded)
+
+
+def test_an_unchanged_value_touches_no_index():
+    pair = Pair(Indexed)
+    pair.call(Plain.put, 1, "ann")
+    indexes = pair.leader.state.users._data.observer.accounts()
+    before = [index.write_count for index in indexes]
+    pair.call(Plain.put, 1, "ann", "a note")
+    assert [index.write_count for index in indexes] == before
+
+
+def test_an_alarm_handler_looks_rows_up_and_is_undone_for_a_duplicate():
+    pair = Pair(Indexed)
+    pair.call(Plain.fill, 2)
+    pair.call(Plain.remind, "user-0 to ann")
+    pair.call(Plain.remind, "user-1 to ann")
+
+    reports = [pair.commit(pair.time_report(seconds))[0] for seconds in (0, 5, 10, 15)]
+    (failure,) = filter(None, map(decode_alarm_failure, reports))
+    assert "has the same email" in failure.text
+    assert emails(pair.follower) == ["ann", "user-1"]
+
+
+def test_a_row_that_cannot_be_indexed_fails_only_the_lookups_of_that_index(monkeypatch):
+    def missing(key):
+        raise zones.MissingZone(f"no zone {key}")
+
+    pair = Pair(Plain, Indexed)
+    (entry,) = pair.prepare(pair.encode(Plain.put, 7, "ann", "", "Asia/Seoul"))
+    monkeypatch.setattr(zones, "_zone", missing)
+    pair.apply(entry)
+
+    users = pair.state.users
+    with pytest.raises(ValueError, match=r'by\("seen"\) cannot index Indexed\.users\[7\]: no zone Asia/Seoul'):
+        users.by("seen").count()
+    assert users.by("email").count() == 1
+
+    pair.call(Plain.put, 7, "ann")
+    assert list(users.by("seen").scan_keys()) == [7]
+
+
+@pytest.mark.parametrize("method", ["_add", "_remove"])
+def test_an_undo_repairs_an_index_whose_update_was_interrupted(monkeypatch, method):
+    class Twice(Indexed, name="Desk"):
+        @command
+        def rename(self) -> None:
+            self.users[0] = User("first")
+            monkeypatch.setattr(IndexEntries, method, overflow)
+            self.users[0] = User("second")
+
+    def overflow(*_):
+        monkeypatch.undo()
+        raise RecursionError
+
+    pair = Pair(Twice)
+    pair.call(Plain.fill, 2)
+    (verdict,) = pair.prepare(pair.encode(Twice.rename))
+    assert isinstance(verdict.cause, RecursionError)
+    assert emails(pair.leader) == ["user-0", "user-1"]
+
+
+async def test_a_restore_builds_indexes_in_slices_and_keeps_the_old_state_meanwhile(monkeypatch):
+    source, pair = Pair(Plain), Pair(Indexed)
+    source.call(Plain.fill, 500)
+    pair.call(Plain.put, 1, "old")
+    monkeypatch.setattr(slices, "SLICE_S", 0)
+
+    updates, seen = [], set()
+    update = IndexEntries.update
+    monkeypatch.setattr(IndexEntries, "update", lambda *arguments: updates.append(update(*arguments)))
+    restore = asyncio.ensure_future(pair.follower.restore_chunks(chunks_of(source.leader)))
+    while not restore.done():
+        assert emails(pair.follower) == ["old"] or len(updates) == 1000
+        seen.add(len(updates))
+        await asyncio.sleep(0)
+
+    await restore
+    assert len(seen) > 5
+    assert (len(emails(pair.follower)), len(updates)) == (500, 1000)
+
+
+# ---- releases --------------------------------------------------------------------------------------------------------
+
+
+def release(fields="", indexes="Index('name')", more="", record="@dataclass\nclass Job:"):
+    source = f"""
+from raftify_ffi import Index, Unique
+
+{record}
+    name: str
+    {fields}
+
+class Queue(Datastore):
+    jobs: Annotated[Table[int, Job], {indexes}]
+    {more}
+
+    @command
+    def put(self, key: int, job: Job, table: str = "jobs") -> None:
+        getattr(self, table)[key] = job
+"""
+    return load(source)
+
+
+@pytest.mark.parametrize("record", ["@dataclass\nclass Job:", "class Job(NamedTuple):", "class Job(BaseModel):"])
+async def test_a_missing_field_is_indexed_with_its_recorded_default(record):
+    old = release(record=record)
+    first, second = (release(f"rank: int = {rank}", "Index('rank')", record=record) for rank in (1, 2))
+    pair = Pair(old.Queue)
+    pair.call(old.Queue.put, 0, old.Job(name="old"))
+
+    await pair.restart(first.Queue)
+    pair.follower = new_machine(second.Queue())
+    await pair.follower.restore_chunks(chunks_of(pair.leader))
+    assert list(pair.state.jobs.by("rank").scan_keys(prefix=(2,))) == [0]  # no leader has recorded one
+
+    pair.call(first.Queue.put, 1, first.Job(name="new", rank=5))
+    assert [(key, job.rank) for key, job in pair.state.jobs.by("rank").scan(1, 2)] == [(0, 1)]
+    assert pair.state.jobs.by("rank").count() == 2
+
+
+async def test_an_older_release_indexes_values_that_it_cannot_read():
+    old = release("state: Literal['open'] = 'open'", "Index('state')")
+    new = release("state: Literal['open', 'done'] | None = 'open'", "Index('state')")
+    pair = Pair(new.Queue, old.Queue)
+    for key, state in enumerate(["open", "done", None]):
+        pair.call(new.Queue.put, key, new.Job("job", state))
+
+    by_state = pair.state.jobs.by("state")
+    assert list(by_state.scan_keys()) == [2, 1, 0]
+    assert list(by_state.scan(prefix=("open",))) == [(0, old.Job("job"))]
+
+
+async def test_an_added_table_has_its_indexes_and_counts_towards_the_size():
+    old, new = release(), release(more="done: Annotated[Table[int, Job], Unique('name')]")
+    pair = Pair(old.Queue)
+    await pair.restart(new.Queue)
+    assert pair.state.done.by("name").get("a") is None
+
+    first, second = pair.commit(*(pair.encode(new.Queue.put, key, new.Job("a"), "done") for key in (1, 2)))
+    assert isinstance(first, bytes) and isinstance(second.cause, UniqueViolation)
+    assert pair.state.done.by("name").get("a") == new.Job("a")
+
+    size = pair.follower.state_size()
+    await pair.restart(new.Queue)
+    assert pair.follower.state_size() == size
+
+
+class Deterministic(Replicated, name="Desk"):
+    users: dict[int, User]
+
+    def __init__(self) -> None:
+        self.users = {1: User("bob"), 2: User("ann")}
+
+
+async def test_a_converted_class_gets_its_indexes():
+    class Converted(Datastore, name="Desk", version=2, before=Deterministic):
+        users: Annotated[Table[int, User], Unique("email")]
+
+    pair = Pair(Deterministic)
+    await pair.restart(Converted)
+    await pair.upgrade(2)
+    assert emails(pair.follower) == ["ann", "bob"]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_migration_can_use_the_indexes_of_both_versions(fails):
+    @dataclass
+    class Account:
+        login: str
+
+    class Next(Datastore, Timed, name="Desk", version=2, before=Indexed):
+        accounts: Annotated[Table[int, Account], Unique("login")]
+
+        def upgrade(self, old: Indexed) -> None:
+            self.accounts = {key: Account("same") for key, _ in old.users.by("email").scan("user-1")}
+            next(self.accounts.by("login").scan())[1].login = "other"
+            old.users.clear()
+            if fails:
+                raise ValueError("no")
+
+    pair = Pair(Indexed)
+    pair.call(Plain.fill, 4)
+    await pair.restart(Next)
+    if fails:
+        with pytest.raises(ValueError, match="no"):
+            await pair.upgrade(2)
+        pair.call(Indexed.remove, 0)
+        assert emails(pair.follower) == ["user-1", "user-2", "user-3"]
+    else:
+        await pair.upgrade(2)
+        assert list(pair.state.accounts.by("login").scan_keys()) == [1, 2, 3]
+        assert pair.state.accounts.by("login").get("other") == Account("other")
+    await pair.assert_equal()
