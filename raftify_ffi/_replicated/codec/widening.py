@@ -152,7 +152,7 @@ def _of_collection(old: Any, new: Any) -> Convert | None:
     (cls,) = _classes_of(new)
 
     def steps(items: Any) -> Steps:
-        return _of_same_length(items, cls((yield from converted_items(item, items))))
+        return of_same_length(items, cls((yield from converted_items(item, items))))
 
     return Stepwise(steps)
 
@@ -171,12 +171,12 @@ def to_dict(key: Convert, value: Convert) -> Convert:
     """Returns the conversion of any mapping to a new dict."""
 
     def steps(items: Any) -> Steps:
-        return _of_same_length(items, (yield from convert_entries(key, value, items, {})))
+        return of_same_length(items, (yield from convert_entries(key, value, items, {})))
 
     return Stepwise(steps)
 
 
-def _of_same_length(old: Any, new: Any) -> Any:
+def of_same_length(old: Any, new: Any) -> Any:
     if len(old) != len(new):
         raise ValueError("different keys or set members would become equal")
     return new

@@ -13,7 +13,7 @@ from ..._apply.faults import is_node_fault
 from ..codec.defaults import is_constant_factory
 from ..codec.stepwise import Convert, Steps, Stepwise, convert_entries, converted
 from ..codec.validation import contents
-from ..codec.widening import to_dict, unchanged, widening
+from ..codec.widening import of_same_length, to_dict, unchanged, widening
 from ..context import RUNNING
 from ..formats import NEWEST_FORMAT
 from ..table.field import TableType, pieces
@@ -143,7 +143,7 @@ def _to_table(old: TableType | None, old_annotation: Any, new: TableType) -> Con
     def steps(rows: Any) -> Steps:
         are_tables = type(rows) is Table and new.cls is Table and rows.declared is not None
         if not are_tables or rows.declared.key.encoding != new.key.encoding:
-            return (yield from convert_entries(key, value, rows, new.new()))
+            return of_same_length(rows, (yield from convert_entries(key, value, rows, new.new())))
         if new.keeps_rows_of(rows.declared):
             return new.convert(rows)
         return (yield from _converted_rows(rows, rows.declared, value, new))

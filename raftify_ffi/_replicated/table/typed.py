@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, ValuesView
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from ..context import RUNNING
-from ..formats import SHORT_BOUND_FORMAT
-from .byte_table import ByteTable, end_of_prefix
+from .byte_table import ByteTable
 from .field import TableBackedMapping, TableType
 from .index_markers import quoted
 from .index_view import IndexView
-from .keys import KeyCodec
+from .ranges import encoded_range
 from .row_log import RowUse
 
 K = TypeVar("K")
 V = TypeVar("V")
-
-_SHORT_BOUND_ADVICE: Final = (
-    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound; add "
-    f"`library_format={SHORT_BOUND_FORMAT}` to the class statement and restart every member, or pass a whole key or prefix="
-)
 
 
 class Table(TableBackedMapping[K, V]):
@@ -153,7 +147,7 @@ class Table(TableBackedMapping[K, V]):
             ```
         """
         declared = self._type
-        low, high = self._range(start, stop, prefix, reverse, after)
+        low, high = encoded_range(declared, start, stop, prefix, reverse, after)
         decode_key, decode = declared.key.decode, declared.decode
         rows = self._data.scan(low, high, reverse)
         if RUNNING.changes is not None:
@@ -173,14 +167,14 @@ class Table(TableBackedMapping[K, V]):
     ) -> Iterator[K]:
         """Like `scan`, but yields only the keys. It decodes no rows, so a command holds none."""
         decode_key = self._type.key.decode
-        low, high = self._range(start, stop, prefix, reverse, after)
+        low, high = encoded_range(self._type, start, stop, prefix, reverse, after)
         return (decode_key(key) for key, _ in self._data.scan(low, high, reverse))
 
     def count(
         self, start: K | tuple[Any, ...] | None = None, stop: K | tuple[Any, ...] | None = None, *, prefix: Any = None
     ) -> int:
         """Returns the number of rows that `scan` would yield. It decodes neither rows nor keys."""
-        return self._data.count(*self._range(start, stop, prefix))
+        return self._data.count(*encoded_range(self._type, start, stop, prefix))
 
     def by(self, *fields: str) -> IndexView[K, V]:
         """Returns the rows in the order of an index. Only a `Datastore` can declare one, with `Index` or `Unique`.
@@ -195,44 +189,6 @@ class Table(TableBackedMapping[K, V]):
                 f"Annotated[Table[…], Index({quoted(fields) or '…'})]"
             )
         return declared.indexes.view(self, fields)
-
-    def _range(
-        self, start: Any, stop: Any, prefix: Any, reverse: bool = False, after: Any = None
-    ) -> tuple[bytes, bytes | None]:
-        """Returns the lowest encoded key to include, and the lowest to exclude."""
-        declared = self._type
-        low = b"" if start is None else self._bound(start)
-        high = None if stop is None else self._bound(stop)
-
-        if prefix is not None:
-            try:
-                first = declared.key.encode_prefix(prefix)
-            except TypeError as error:
-                raise TypeError(f"invalid prefix for {declared.where}: {error}") from None
-            low, high = max(low, first), _lower_stop(high, end_of_prefix(first))
-
-        if after is None:
-            return low, high
-        last = self._key(after)
-        return (low, _lower_stop(high, last)) if reverse else (max(low, last + b"\0"), high)
-
-    def _bound(self, bound: Any) -> bytes:
-        declared = self._type
-        if declared.had_strict_bounds and 0 < RUNNING.row_format < SHORT_BOUND_FORMAT:
-            return self._strict_bound(bound)
-        try:
-            return declared.key.encode_bound(bound)
-        except TypeError as error:
-            raise TypeError(f"invalid key for {declared.where}: {error}") from None
-
-    def _strict_bound(self, bound: Any) -> bytes:
-        """The error is the outcome of a command, so its text must not change. Its cause has the advice."""
-        try:
-            return self._key(bound)
-        except TypeError as error:
-            if not _is_bound(self._type.key, bound):
-                raise
-            raise error from TypeError(_SHORT_BOUND_ADVICE)
 
     def _held_rows(self, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
         declared = self._type
@@ -249,21 +205,6 @@ class Table(TableBackedMapping[K, V]):
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._data.scan(start)
-
-
-def _is_bound(codec: KeyCodec, bound: Any) -> bool:
-    try:
-        codec.encode_bound(bound)
-    except (TypeError, ValueError):
-        return False
-    return True
-
-
-def _lower_stop(one: bytes | None, other: bytes | None) -> bytes | None:
-    """None stands for the end of the table."""
-    if one is None or other is None:
-        return other if one is None else one
-    return min(one, other)
 
 
 class _Items(ItemsView[K, V]):

@@ -12,7 +12,9 @@ import raftify_ffi
 
 #: Lines that have to fail end with what is said of them.
 PROGRAM = """
-from raftify_ffi import Command, Raft, RaftServiceClient, Refused, Replicated, command, kit, query, run
+from uuid import UUID
+
+from raftify_ffi import Command, Raft, RaftServiceClient, Refused, Replicated, Table, command, kit, query, run
 
 
 class Accounts(Replicated):
@@ -115,6 +117,17 @@ async def typed_dicts(shared: kit.Shared, blocking: kit.BlockingShared, bare: ki
 
 async def untyped(keys: kit.Transaction) -> None:
     keys.set("a", await keys.get("a") + 1)
+
+
+def ranges(names: Table[UUID, str], totals: Table[tuple[str, int], float]) -> int:
+    key, name = next(names.scan(reverse=True, after=UUID(int=1)))
+    len(key)  # ! Argument 1 to "len" has incompatible type "UUID"
+    abs(name)  # ! Argument 1 to "abs" has incompatible type "str"
+    len(next(totals.scan_keys(("ann",), ("bob", 2)))[1])  # ! Argument 1 to "len" has incompatible type "int"
+    names.scan(after="ann")  # ! Argument "after" to "scan" of "Table" has incompatible type "str"
+    totals.scan(after=("ann",))  # ! Argument "after" to "scan" of "Table" has incompatible type "tuple[str]"
+    names.count("ann")  # ! Argument 1 to "count" of "Table" has incompatible type "str"
+    return totals.count(stop=("bob",))
 
 
 def changes_what_is_the_librarys(accounts: Accounts) -> None:

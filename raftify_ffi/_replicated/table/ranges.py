@@ -1,0 +1,66 @@
+"""Converts the arguments of a table's scan to a range of encoded keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from ..context import RUNNING
+from ..formats import SHORT_BOUND_FORMAT
+from .byte_table import end_of_prefix
+from .field import TableType
+
+_SHORT_BOUND_ADVICE: Final = (
+    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound; add "
+    f"`library_format={SHORT_BOUND_FORMAT}` to the class statement and restart every member, or pass a whole key or prefix="
+)
+
+
+def encoded_range(
+    declared: TableType, start: Any, stop: Any, prefix: Any, reverse: bool = False, after: Any = None
+) -> tuple[bytes, bytes | None]:
+    """Returns the lowest encoded key to include, and the lowest to exclude, or None for the end of the table."""
+    low = b"" if start is None else _encoded_bound(declared, start)
+    high = None if stop is None else _encoded_bound(declared, stop)
+
+    if prefix is not None:
+        first = _encoded(declared, "prefix", declared.key.encode_prefix, prefix)
+        low, high = max(low, first), _lower_stop(high, end_of_prefix(first))
+
+    if after is None:
+        return low, high
+    last = _encoded(declared, "key", declared.key.encode, after)
+    if reverse:
+        return low, _lower_stop(high, last)
+    return max(low, last + b"\0"), high
+
+
+def _encoded(declared: TableType, what: str, encode: Callable[[Any], bytes], value: Any) -> bytes:
+    try:
+        return encode(value)
+    except TypeError as error:
+        raise TypeError(f"invalid {what} for {declared.where}: {error}") from None
+
+
+def _encoded_bound(declared: TableType, bound: Any) -> bytes:
+    needs_whole_key = declared.had_strict_bounds and 0 < RUNNING.row_format < SHORT_BOUND_FORMAT
+    try:
+        return declared.key.encode(bound) if needs_whole_key else declared.key.encode_bound(bound)
+    except TypeError as error:
+        # This can be the outcome of a logged command, so its text must not change. The node logs its cause too.
+        advice = TypeError(_SHORT_BOUND_ADVICE) if _is_valid_bound(declared, bound) else None
+        raise TypeError(f"invalid key for {declared.where}: {error}") from advice
+
+
+def _is_valid_bound(declared: TableType, bound: Any) -> bool:
+    try:
+        declared.key.encode_bound(bound)
+    except (TypeError, ValueError):
+        return False
+    return True
+
+
+def _lower_stop(one: bytes | None, other: bytes | None) -> bytes | None:
+    if one is None:
+        return other
+    return one if other is None else min(one, other)
