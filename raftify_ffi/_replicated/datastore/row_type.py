@@ -170,7 +170,13 @@ class RowType(TableType):
         """A command converts the rows of a table with another stored type one by one. Even a default may differ."""
         changes = RUNNING.changes
         source = value.declared if isinstance(value, Table) else None
-        if changes is None or changes.is_migration or not isinstance(source, RowType) or source.stored == self.stored:
+        if changes is None or changes.is_migration or not isinstance(source, RowType):
+            return super().convert(value)
+
+        if source.checks_keys:
+            for _ in value:  # raises for an unknown value in a key, which this table's recorded type may lack
+                pass
+        if source.stored == self.stored:
             return super().convert(value)
 
         changes.before_copy(value)

@@ -11,7 +11,6 @@ from typing import Any, ClassVar, Final, NoReturn, TypeVar
 import msgspec
 
 from ..._capacity.ledger import Account
-from ..._errors import OTHER_RELEASE, Refused
 from ..codec.added_values import find_value, types_within
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import analyze_type, kind_at
@@ -84,12 +83,8 @@ class TableType:
         return _table_type, (self.where, self._annotation, self._recorded)
 
     def on_unknown_key(self, value: str | int) -> NoReturn:
-        """Only a datastore can have such a key, which a newer release has stored."""
-        raise Refused(
-            f"a key of {self.where} has the value {value!r}, which this release of the class lacks; retry the call on "
-            "a release that has it",
-            code=OTHER_RELEASE,
-        ).of_the_library()
+        """Called for a stored enum or `Literal` value that the key's type lacks. Only a datastore expects that."""
+        raise ValueError(f"a key of {self.where} has the value {value!r}, which its type lacks")
 
     def check_key(self, key: Any) -> None:
         """Raises if a key of the right type cannot be stored."""

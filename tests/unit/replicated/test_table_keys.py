@@ -455,3 +455,30 @@ async def test_an_older_datastore_fails_only_the_calls_that_decode_a_newer_key()
 
     await pair.restart(new)
     assert pair.state.counts == {WiderState.ARCHIVED: 1, WiderState.OPEN: 2}
+
+
+def archive_of(key_type: Any) -> Any:
+    class Archive(Datastore):
+        current: Table[key_type, int]
+        previous: Table[State, int]
+
+        @command
+        def add(self, name: str) -> None:
+            self.current[name] = 1
+
+        @command
+        def keep(self) -> None:
+            self.previous = self.current
+
+    return Archive
+
+
+async def test_an_older_datastore_cannot_copy_a_newer_key_to_a_table_that_lacks_its_value() -> None:
+    old, new = archive_of(State), archive_of(WiderState)
+    pair = Pair(new)
+    pair.call(new.add, "archived")
+    await pair.restart(old)
+
+    with pytest.raises(Refused, match=r"a key of Archive\.current .* 'archived'"):
+        pair.call(old.keep)
+    assert len(pair.state.previous) == 0
