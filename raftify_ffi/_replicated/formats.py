@@ -73,8 +73,8 @@ EXACT_MODEL_FORMAT: Final = 9
 #: A model's pattern for which `re` may need exponential time is matched in linear time, or else not checked
 #: (`codec/patterns.py`). Only classes with such an argument request this.
 LINEAR_PATTERN_FORMAT: Final = 9
-#: A command may scan a table with a shorter tuple as a bound. The types of a class do not show whether it does, so the
-#: class requests this with `library_format=9`.
+#: A command may scan a table with a shorter tuple as a bound. Only classes with a table whose key is a tuple of
+#: `str`, `bytes` and `int` request this.
 SHORT_BOUND_FORMAT: Final = 9
 #: A class may be a datastore. Only such classes request this, and the head of their state names at least this format.
 DATASTORE_FORMAT: Final = 9

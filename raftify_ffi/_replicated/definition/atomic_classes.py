@@ -30,10 +30,10 @@ _REPLACEMENTS: Final[dict[type, tuple[str, str]]] = {
 _AS_A_ROW: Final = "store the value as a row of a Table"
 
 
-def takes_keyword(bases: tuple[type[Any], ...], keyword: str) -> bool:
-    """Whether a mixin has a class keyword of the same name. Older releases pass that on, so it stays the mixin's."""
+def takes_atomic_keyword(bases: tuple[type[Any], ...]) -> bool:
+    """Whether a mixin has a class keyword of the same name. Releases up to 0.7.0 pass that on, so it stays the mixin's."""
     hooks = [base.__init_subclass__ for base in bases if base is not object]
-    return any(inspect.ismethod(hook) and keyword in inspect.signature(hook).parameters for hook in hooks)
+    return any(inspect.ismethod(hook) and "atomic" in inspect.signature(hook).parameters for hook in hooks)
 
 
 def first_atomic_version(cls: type[Any], atomic: object) -> int | None:

@@ -26,14 +26,14 @@ from ..codec.records import FieldWrapper
 from ..codec.since import Since
 from ..codec.table_types import TableBacked
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
-from ..formats import NEWEST_FORMAT, ORDERED_TABLE_FORMAT
+from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
 from ..table.index_markers import reject_misplaced_index, split_indexes
-from .atomic_classes import first_atomic_version, takes_keyword
+from .atomic_classes import first_atomic_version, takes_atomic_keyword
 from .class_rules import ClassRules
 from .direct_calls import wrap_methods
-from .format_markers import Added, Derived, Removed, changed_in
+from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
 from .layout import Layout, Marked, Part, needs_no_arguments, rows
 from .methods import ACTIVATION_VERSION, Command, Method
@@ -399,8 +399,6 @@ class Replicated:
     - `atomic=True`: makes every command a transaction. An exception undoes the command, and a table's row that it
       changes in place is stored. The fields must be tables or immutable values. Subclasses inherit this. For a class
       that is already deployed, write `atomic=Since(2)`.
-    - `library_format=9`: requests at least this library format. Commands need 9 to scan a table with a shorter tuple as
-      a bound. Once it is active, the cluster cannot roll back to a release of the library that lacks it.
 
     Example:
         ```python
@@ -431,14 +429,10 @@ class Replicated:
         before: type[Any] | None = None,
         activate: str | None = None,
         atomic: bool | Since | None = None,
-        library_format: int | None = None,
         **more: Any,
     ) -> None:
-        mixins = cls.__mro__[cls.__mro__.index(Replicated) + 1 :]
-        if atomic is not None and takes_keyword(mixins, "atomic"):
+        if atomic is not None and takes_atomic_keyword(cls.__mro__[cls.__mro__.index(Replicated) + 1 :]):
             more["atomic"], atomic = atomic, None
-        if library_format is not None and takes_keyword(mixins, "library_format"):
-            more["library_format"], library_format = library_format, None
         super().__init_subclass__(**more)
         kind = cls.__name__
         if name is not None and (not isinstance(name, str) or not name):
@@ -447,8 +441,6 @@ class Replicated:
             raise TypeError(f"class {kind}(version={version!r}): version must be an integer of at least 1")
         if activate not in (None, "auto"):
             raise TypeError(f'class {kind}(activate={activate!r}): activate must be "auto" or omitted')
-        if library_format is not None:
-            _request_format(cls, library_format)
         name = kind if name is None else name
         if name == LIBRARY:
             raise TypeError(f"class {kind}: the name {LIBRARY!r} is reserved for the library; choose another name")
@@ -520,15 +512,6 @@ class Replicated:
             if cls is not Replicated:
                 _set_defaults(self)
             return self
-
-
-def _request_format(cls: type[Any], format: object) -> None:
-    if type(format) is not int or not 1 <= format <= NEWEST_FORMAT:
-        raise TypeError(
-            f"class {cls.__name__}(library_format={format!r}): this release supports the library formats 1 to "
-            f"{NEWEST_FORMAT}; pass one of those, or upgrade raftify_ffi"
-        )
-    changed_in(format)(cls)
 
 
 def _set_defaults(state: Any) -> None:

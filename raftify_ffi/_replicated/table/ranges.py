@@ -11,8 +11,8 @@ from .byte_table import end_of_prefix
 from .field import TableType
 
 _SHORT_BOUND_ADVICE: Final = (
-    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound; add "
-    f"`library_format={SHORT_BOUND_FORMAT}` to the class statement and restart every member, or pass a whole key or prefix="
+    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound; "
+    "upgrade raftify_ffi on every member, or pass a whole key or prefix="
 )
 
 

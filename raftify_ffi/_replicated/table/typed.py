@@ -133,8 +133,7 @@ class Table(TableBackedMapping[K, V]):
 
         Args:
             start: The lowest key to include, also in reverse. A shorter tuple sorts below all keys that start with it.
-            stop: The lowest key to exclude. It can be a shorter tuple too. In the commands of a deterministic class,
-                shorter tuples need `library_format=9` in the `class` statement.
+            stop: The lowest key to exclude. It can be a shorter tuple too.
             prefix: Includes only the keys that start with this string or bytes, or with the items of this tuple.
             reverse: Starts at the highest key.
             after: Includes only the keys that follow this one in the direction of the scan. It need not exist.

@@ -25,6 +25,7 @@ from ..formats import (
     NAN_ALARM_FORMAT,
     NO_FORMAT,
     PRICED_MODELS_FORMAT,
+    SHORT_BOUND_FORMAT,
     TOUCHED_FIELDS_FORMAT,
     ZONED_ROW_FORMAT,
 )
@@ -126,6 +127,8 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
         yield from (formats.start, formats.stop)
     if any(issubclass(table.cls, Table) and table.has_objects for table in layout.tables.values()):
         yield INACTIVE_ROW_FIELD_FORMAT
+    if any(issubclass(table.cls, Table) and table.had_strict_bounds for table in layout.tables.values()):
+        yield SHORT_BOUND_FORMAT
     if any(has_inexact_models(kind) for name, kind in layout.fields.items() if name not in layout.tables):
         yield EXACT_MODEL_FORMAT
     arguments = [kind for command in layout.commands.values() for kind in command.kinds.values()]

@@ -6,9 +6,8 @@ from uuid import UUID
 
 import pytest
 
-from raftify_ffi import ApplyError, Replicated, Table, command
+from raftify_ffi import Replicated, Table, command
 from support.harness import free_addrs, one_node
-from support.polling import until
 from support.replicated.table_keys import KEYS, START, State, Tickets, TicketStore
 from support.running.cli_runner import answer, raftify_cli
 
@@ -48,33 +47,17 @@ async def test_the_cli_passes_and_shows_keys(tmp_path, cls):
 
 class Orders(Replicated):
     totals: Table[tuple[str, int], int]
-    outcomes: tuple[str, ...] = ()
 
     def __init__(self) -> None:
         self.totals = {("ann", 1): 5, ("bob", 1): 7}
 
     @command
     def bill_from(self, name: str) -> int:
-        self.outcomes += ("started",)
-        total = sum(total for _, total in self.totals.scan((name,)))
-        self.outcomes += ("billed",)
-        return total
+        return sum(total for _, total in self.totals.scan((name,)))
 
 
-class NewerOrders(Orders, name="Orders", library_format=9):
-    pass
-
-
-async def test_the_keyword_in_the_logged_advice_enables_shorter_bounds_for_later_commands(tmp_path, caplog):
+async def test_the_first_command_of_a_new_cluster_can_use_a_shorter_bound(tmp_path):
     (addr,) = free_addrs(1)
-    async with one_node(tmp_path, Orders(), addr=addr) as raft:
-        with pytest.raises(ApplyError, match=r"expected a tuple of 2 items, got 1 items") as raised:
-            await raft.call(Orders.bill_from, "b")
-        assert "library_format" not in str(raised.value)
-        assert "add `library_format=9` to the class statement" in caplog.text
-        assert raft.status.format.active == 2
-
-    async with one_node(tmp_path, NewerOrders(), addr=addr) as raft:
-        await until(lambda: raft.status.format.active == 9)
-        assert await raft.call(NewerOrders.bill_from, "b") == 7
-        assert await raft.read(lambda orders: orders.outcomes) == ("started", "started", "billed")
+    for _ in range(2):
+        async with one_node(tmp_path, Orders(), addr=addr) as raft:
+            assert await raft.call(Orders.bill_from, "b") == 7

@@ -305,7 +305,7 @@ def test_a_shorter_tuple_keeps_failing_a_command_in_older_formats(cls: Any) -> N
     with pytest.raises(TypeError) as raised:
         replica.call(cls.bill_from, "b")
     assert str(raised.value) == "invalid key for Orders.totals: expected a tuple of 2 items, got 1 items"
-    assert "add `library_format=9` to the class statement" in str(raised.value.__cause__)
+    assert "upgrade raftify_ffi on every member" in str(raised.value.__cause__)
 
     replica.format = SHORT_BOUND_FORMAT
     assert replica.call(cls.bill_from, "b") == 7
@@ -316,29 +316,9 @@ def test_a_shorter_tuple_needs_no_format_where_no_log_has_the_error() -> None:
     assert replica.call(Orders.bill_days_from, "b") == replica.state.total_from("b") == 7
 
 
-def test_a_class_requests_a_format_only_with_the_keyword() -> None:
-    class Requesting(Orders, library_format=9):
-        pass
-
-    class Derived(Requesting, library_format=3):
-        pass
-
-    assert [requested_format(cls) for cls in (Orders, Events)] == [CLASS_FORMAT] * 2
-    assert [requested_format(cls) for cls in (Requesting, Derived)] == [9, 9]
-    for wrong in (0, NEWEST_FORMAT + 1, "9", True):
-        with pytest.raises(TypeError, match=f"supports the library formats 1 to {NEWEST_FORMAT}"):
-            class_with(int, library_format=wrong)
-
-
-def test_a_mixin_keeps_its_own_keyword_of_that_name() -> None:
-    class Mixin:
-        def __init_subclass__(cls, library_format: str) -> None:
-            cls.shelf = library_format
-
-    class Books(Replicated, Mixin, library_format="paperback"):
-        pass
-
-    assert (Books.shelf, requested_format(Books)) == ("paperback", CLASS_FORMAT)
+def test_only_a_class_whose_bounds_could_have_failed_requests_the_format() -> None:
+    assert [requested_format(cls) for cls in (Orders, Shops)] == [SHORT_BOUND_FORMAT] * 2
+    assert [requested_format(class_with(key)) for key in (int, tuple[str, date])] == [CLASS_FORMAT] * 2
 
 
 # ---- releases --------------------------------------------------------------------------------------------------------
