@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from .._errors import DiskFull
-from .._ffi.offline import extract_replay
+from .._ffi.offline import check, extract_replay, extract_state
 from .._model.store import Applied
 
 #: The header of a command: index, term, microseconds since 1970, size.
@@ -106,6 +106,18 @@ def recorded(directory: Path, *, as_at_start: bool = False, copy_to: Path | None
         if not has_snapshot:  # a cluster may start with any version
             recording.version = _version_of_first_command(recording)
         yield recording
+
+
+@contextmanager
+def recorded_backup(backup: Path) -> Iterator[Recording]:
+    """Reads a backup, as a snapshot that no log follows."""
+    with tempfile.TemporaryDirectory() as directory:
+        extract_state(backup, path := Path(directory, "state"))
+        report = check(backup)
+        with path.open("rb") as state:
+            yield Recording(
+                index=report["index"], snapshot=state.fileno(), commands=-1, count=0, version=report["version"]
+            )
 
 
 def _version_of_first_command(recording: Recording) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,6 +10,7 @@ import click
 from . import _arguments, _options, _render
 from ._exit import CliError, InvalidUsage
 from ._persisted import report
+from ._rehearsal_reports import activation_lines, check_replay, replay_as_json, report_deployment
 
 if TYPE_CHECKING:
     from ..testing._rehearsal import Rehearsal, Review
@@ -37,6 +37,9 @@ def rehearse(
     process, with a different clock and set order. If the class has a new version, the upgrade is tested on the final
     state.
 
+    For a datastore, say whether a restart is enough. The exit code is 1 if the release lacks a migration that it needs.
+    With DIR, also decode every row; the exit code is 1 if one cannot be decoded. DIR may also be a backup.
+
     Warnings go to stderr, and do not change the exit code. They name the mistakes that a node would warn about, and the
     methods whose calls a migration breaks until its activation.
 
@@ -44,12 +47,12 @@ def rehearse(
     DIR, and the node may be running.
     """
     from ..testing._process import ProcessFailed
-    from ..testing._rehearsal import calls_failing_until_activation, load, rehearse, review
+    from ..testing._rehearsal import calls_failing_until_activation, load, rehearse, review, review_datastore
 
-    if directory is not None:
-        report(directory, 0, 0)  # names a wrong directory
-    elif against is None:
+    if directory is None and against is None:
         raise InvalidUsage(_NOTHING_TO_COMPARE)
+    if directory is not None and not Path(directory).is_file():
+        report(directory, 0, 0)  # names a wrong directory
 
     try:
         new, old = load(store, against)
@@ -65,6 +68,10 @@ def rehearse(
     for warning in calls_failing_until_activation(new.described, old.described if old else None, active):
         click.echo(_render.printable(f"warning: {warning}"), err=True)
 
+    compared = None if old is None else review_datastore(new.described, old.described, active)
+    if compared is not None or (found is not None and _is_about_datastore(found)):
+        return report_deployment(compared, found, output)
+
     changes = None
     if old is not None:
         changes = review(new.described, old.described, accept_code, active)
@@ -79,6 +86,11 @@ def rehearse(
         _report_changes(changes, output)
     else:
         raise InvalidUsage(_NOTHING_TO_COMPARE)
+
+
+def _is_about_datastore(found: Rehearsal) -> bool:
+    """Until its conversion, the class is still deterministic."""
+    return found.deployment is not None and (found.deployment.rows is not None or bool(found.deployment.problems))
 
 
 def _print_changes(changes: Review) -> None:
@@ -160,9 +172,7 @@ def _report_changes(changes: Review, output: str | None) -> None:
 def _report_replay(found: Rehearsal, changes: Review | None, against: str | None, output: str | None) -> None:
     difference, first = found.difference, found.first_raised
     if _render.wants_json(output):
-        told = asdict(found) | {"notes": _notes(changes, found)}
-        del told["warnings"]  # they are on stderr
-        told["first_raised"] = None if first is None else {"index": first[0], "text": first[1]}
+        told = replay_as_json(found) | {"notes": _notes(changes, found)}
         _render.print_json(told if changes is None else told | _changes_as_json(changes))
     else:
         begin = f"the snapshot at index {found.snapshot_index} and " if found.snapshot_index else ""
@@ -171,27 +181,11 @@ def _report_replay(found: Rehearsal, changes: Review | None, against: str | None
             lines.append(f"{found.raised} raised another exception, the first at index {first[0]}: {first[1]}")
         if not found.compared_states and difference is None:
             lines.append("The two state machines encode their snapshots differently, so only results were compared.")
-        if found.newest > found.version and not found.not_upgraded:
-            lines.append(
-                f"Version {found.newest} can be activated on this state; the active version is {found.version}."
-            )
-        if found.activation_peak_memory is not None:
-            lines.append(
-                f"The activation took {found.activation_seconds:.1f} s, with a peak of "
-                f"{_render.size_text(found.activation_peak_memory)} of memory. A node also needs memory for its buffers."
-            )
+        lines += activation_lines(found)
         if difference is None and found.commands:
             lines.append(f"All outcomes are identical{' in both state machines' if against else ' in each process'}.")
         _print(lines + _notes(changes, found))
-    if difference is not None:
-        where = (
-            f"the command at index {difference.index}, {difference.command},"
-            if difference.index
-            else "the initial state"
-        )
-        raise CliError(f"{where} has a different outcome: {difference.text}")
-    if found.not_upgraded:
-        raise CliError(f"version {found.newest} cannot be activated on this state: {found.not_upgraded}")
+    check_replay(found)
 
 
 COMMANDS = (rehearse,)

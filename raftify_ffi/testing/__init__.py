@@ -10,7 +10,7 @@ Internal modules:
 - `_check.py`: `check`. `_script.py`: its commands and messages. `_replay.py`: the runs in its processes.
   `_trace.py`: traces the lines that a command runs.
 - `_rehearsal.py`: `raftify_cli rehearse`. `_programs.py`: locates its releases.
-  `_replay_log.py`: replays a log in a process.
+  `_replay_log.py`: replays a log in a process. `_deployment.py`: the checks for a datastore.
 - `_process.py`, `_worker.py`: processes with a different environment. `_clock.py`: a shifted clock. `_alone.py`: a
   state machine without a node.
 """

@@ -12,12 +12,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from .._bridge.recording import Recording, recorded
+from msgspec.structs import replace
+
+from .._bridge.recording import Recording, recorded, recorded_backup
 from .._checks.releases.comparison import Comparison
 from .._checks.releases.policy import Policy, Verdict
 from .._checks.releases.release import Release
-from .._replicated.api.nodes import Change, as_recorded, merge
+from .._replicated.api.nodes import Change
 from .._replicated.api.stored import changes_of, shown
+from ._deployment import Deployment, compare_releases
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
 from ._programs import check_own_modules, edited_plugins, locate, shared_modules
@@ -67,6 +70,8 @@ class Rehearsal:
     activation_peak_memory: int | None = None
     #: What a node would log about mistakes in the class during the replay.
     warnings: tuple[str, ...] = ()
+    #: None unless the class is a datastore.
+    deployment: Deployment | None = None
 
 
 class Program(NamedTuple):
@@ -132,7 +137,6 @@ def review(new: Described, old: Described, accept_code: str | None = None, activ
     if is_accepted:
         marked += [Change(f"{one.text}, which is accepted") for one in comparison.of_code]
     obstacles = [Change(*text.split("; ", 1)) for version, text in new.obstacles.items() if version > active]
-    obstacles += _changes_of_stored_types(new, old, active)
     problems = comparison.problems() + obstacles
     can_accept = problems and not (comparison.of_schema or obstacles)
     verdicts = pair.commands(active, may_be_older=False)
@@ -169,24 +173,22 @@ def calls_failing_until_activation(new: Described, old: Described | None, active
     return list(messages.values())
 
 
-def _changes_of_stored_types(new: Described, old: Described, active: int) -> list[Change]:
-    """Returns why a datastore would not start on the data of the previous release."""
-    if new.release is None or active not in new.stored_types.keys() & old.stored_types.keys():
-        return []
-    merged = merge(as_recorded(old.stored_types[active].schema), new.stored_types[active])
-    found = [one.text for one in merged.differences if one.prevents_start]
-    return [Change(text, f"keep the previous class, and write `version={active + 1}, before=…`") for text in found]
+def review_datastore(new: Described, old: Described, active: int = 0) -> Deployment | None:
+    """Like `review`, which covers the case that this returns None for: the active version is deterministic."""
+    if new.release is None or old.release is None:
+        return None
+    return compare_releases(new, old, active or _assumed_version(new.release, old.release))
 
 
-def rehearse(directory: Path, new: Program, old: Program | None) -> Rehearsal:
-    """Replays the log in `directory`."""
+def rehearse(source: Path, new: Program, old: Program | None) -> Rehearsal:
+    """Replays the log in a node's directory, or restores a backup."""
     releases = [one.described for one in (new, old) if one is not None]
     are_classes = all(one.release is not None for one in releases)
     with ExitStack() as stack:
-        recording = stack.enter_context(recorded(directory))
+        recording = stack.enter_context(recorded(source) if source.is_dir() else recorded_backup(source))
         if recording.changes and not _can_replay(recording, releases):
             stack.close()  # frees the first copy
-            recording = stack.enter_context(recorded(directory, as_at_start=True))
+            recording = stack.enter_context(recorded(source, as_at_start=True))
 
         files = [file for file in (recording.snapshot, recording.commands) if file >= 0]
         first = stack.enter_context(Process(new.setup, ENVIRONMENTS[0], files))
@@ -202,6 +204,8 @@ def _can_replay(recording: Recording, releases: list[Described]) -> bool:
     """A release may drop a version, or change its activation, once only the entries before a snapshot have it."""
     if any(recording.version not in one.versions for one in releases):
         return False
+    if any(change.number in one.stored_types for one in releases for change in recording.changes):
+        return False  # a datastore may have gained fields since its migration
     codes = [one.release.code for one in releases if one.release is not None]
     return len(codes) < 2 or not any(codes[0].activation_changes(codes[1], one.number) for one in recording.changes)
 
@@ -237,9 +241,11 @@ def _compare(recording: Recording, pairs: list[_Pair], states_at: list[int]) -> 
     request = ReplayLog(recording, recording.count, states_at)
     processes = dict.fromkeys(process for pair in pairs for process in (pair.one, pair.other))
     for process in processes:
-        process.ask(request)
+        process.ask(replace(request, checks_deployment=process is pairs[0].one))
     runs = {process: process.answer(Replayed) for process in processes}
     mine = runs[pairs[0].one]
+    if mine.deployment is not None and mine.deployment.problems:
+        pairs = []
 
     found: Difference | None = None
     compared = True
@@ -273,6 +279,7 @@ def _compare(recording: Recording, pairs: list[_Pair], states_at: list[int]) -> 
         mine.activation_seconds,
         mine.activation_peak_memory,
         tuple(mine.warnings),
+        mine.deployment,
     )
 
 

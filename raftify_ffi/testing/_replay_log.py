@@ -16,8 +16,10 @@ from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._checks.releases.log_replay import LogReplay, ReplayedEntry, UnsupportedEntry
 from .._errors import Refused
+from .._replicated.api.nodes import DatastoreMachine
 from ._alone import Alone
 from ._crashes import Crashes
+from ._deployment import Deployment, check_data, check_directory, stored_state
 from ._peak_memory import peak_memory, reset_peak_memory
 from ._states import State
 
@@ -33,6 +35,8 @@ class ReplayLog(msgspec.Struct, frozen=True, tag=True):
     states_at: list[int] = []
     #: Whether to report the last command's outcome as text, along with its changes.
     details: bool = False
+    #: Whether to find out if a datastore would start, and to decode its rows.
+    checks_deployment: bool = False
 
 
 class Replayed(msgspec.Struct):
@@ -63,12 +67,21 @@ class Replayed(msgspec.Struct):
     activation_peak_memory: int | None = None
     #: What a node would log about mistakes in the class, during the replay and at a snapshot after it.
     warnings: list[str] = []
+    deployment: Deployment | None = None
 
 
 async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed:
     alone, done = Alone(factory()), Replayed()
     replay = LogReplay(alone.store, request.recording)
     await alone.must_be_empty()
+    datastore = alone.machine if isinstance(alone.machine, DatastoreMachine) else None
+    if datastore is not None:
+        datastore.begin_start()
+    if datastore is not None and request.checks_deployment:
+        done.deployment = check_directory(datastore, request.recording)
+        if done.deployment is not None:
+            return done
+
     done.stopped = replay.obstacle_at(sys.maxsize)
     if done.stopped:
         return done
@@ -81,13 +94,16 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
 
     observer = _Observer(alone, request, done)
     await observer.follow(replay)
-    if alone.machine is not None and alone.machine.has_begun:
+    if alone.machine is not None and alone.machine.has_begun and not alone.is_datastore:
         await alone.finder.check_shared_objects(alone.machine.state)
     done.warnings = alone.warnings() + observer.crashes.warnings()
 
     if alone.machine is not None and not done.stopped:
         done.version, done.newest = alone.versions()
-        if request.until == request.recording.count and not request.details:
+        if datastore is not None and request.checks_deployment:
+            done.deployment = check_data(datastore)
+        would_start = done.deployment is None or not done.deployment.problems
+        if request.until == request.recording.count and not request.details and would_start:
             await _activate(alone, done)
     return done
 
@@ -213,4 +229,6 @@ async def _state_of(alone: Alone) -> State:
     """The log's initial state replaces whatever a class's `__init__` has set."""
     if alone.machine is not None and not alone.machine.has_begun:
         return {}
+    if isinstance(alone.machine, DatastoreMachine) and alone.machine.contents is not None:
+        return stored_state(alone.machine)
     return await alone.state()

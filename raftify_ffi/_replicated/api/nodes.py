@@ -1,5 +1,6 @@
 """What runs a class, for nodes and the testing tools."""
 
+from ..datastore.advice import short_advice
 from ..datastore.batch import Rejection
 from ..datastore.machine import DatastoreMachine, new_machine
 from ..datastore.merging import as_recorded, merge
@@ -32,5 +33,6 @@ __all__ = [
     "needs_carry_over",
     "new_machine",
     "own_schema",
+    "short_advice",
     "stored_schemas",
 ]

@@ -8,7 +8,7 @@ from typing import Final
 
 from ..definition.interface import Interface
 from .merging import Difference, Edit
-from .migration_source import class_line, migration_source
+from .migration_source import PLACEHOLDER, class_line, migration_source
 from .schema import Schema
 
 _MAX_LISTED: Final = 5
@@ -49,9 +49,9 @@ def refusal_text(
         )
 
     paragraphs = [
-        f"{summary} To keep the values, migrate them:",
-        migration_source(interface, recorded, differences),
-        f"Then {_activation(interface.version + 1)}.",
+        f"{summary} To keep the values, migrate them. Replace the first line of the class, and any `upgrade`, with this:",
+        migration_source(interface, recorded),
+        f"Check `upgrade`, and supply any value that is `{PLACEHOLDER}`. Then {_activation(interface.version + 1)}.",
     ]
     if all(one.to_retire for one in found):
         keyword = _retired_keyword(interface, (entry for one in found for entry in one.to_retire))
@@ -59,6 +59,18 @@ def refusal_text(
     elif edits == {Edit.POSSIBLE_RENAME}:
         paragraphs[-1] += " If this is no rename, keep declaring what it lacks instead."
     return "\n\n".join(paragraphs).removesuffix(".")
+
+
+def short_advice(difference: Difference, active: int) -> str:
+    """Says how to get a release started that has this difference."""
+    if difference.edit is Edit.NO_DEFAULT:
+        return "give it one, or declare it with `| None = None`"
+    text = f"keep the previous class, and write `version={active + 1}, before=…`"
+    if difference.to_retire:
+        text += (
+            f". If you no longer need the old values, list {', '.join(map(repr, difference.to_retire))} in `retired=`"
+        )
+    return text
 
 
 def conflict_text(conflicts: list[Difference]) -> str:

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from ..._errors import WrongDirectory
 from ..definition.interface import Interface
 from .advice import conflict_text, refusal_text, uncovered_text
-from .merging import Edit, as_recorded, merge
+from .merging import as_recorded, merge
 from .schema import Schema, encode_schema, own_schema
-
-#: After these, the `before=` class could not read all of the data.
-_UNCOVERED: Final = (Edit.MISSING, Edit.NO_DEFAULT, Edit.CHANGED)
 
 
 class Compatibility:
@@ -43,7 +38,7 @@ class Compatibility:
 
     def obstacle_to_migration(self) -> str:
         """Returns why the next version must not be activated, or `""`."""
-        uncovered = [one for one in self.differences if one.edit in _UNCOVERED]
+        uncovered = [one for one in self.differences if one.loses_data]
         if self._successor is None or not uncovered:
             return ""
         return uncovered_text(self._interface, uncovered)

@@ -61,7 +61,7 @@ class DatastoreMachine(Machine, Prepare):
     _binding: Binding | None = None
     #: These belong to the binding.
     _measured: _Measured | None = None
-    _compatibility: Compatibility
+    compatibility: Compatibility
 
     def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
         super().__init__(state, is_blank=is_blank)
@@ -75,11 +75,15 @@ class DatastoreMachine(Machine, Prepare):
         #: Whether the next snapshot or initial state must pass that check by itself.
         self._checks_next_state = True
 
+    @property
+    def contents(self) -> Contents | None:
+        return None if self._binding is None else self._binding.contents
+
     def _measured_state(self) -> Replicated:
         return self._measured or self.state
 
     def new_digests(self) -> ContentsDigests:
-        return ContentsDigests(lambda: None if self._binding is None else self._binding.contents)
+        return ContentsDigests(lambda: self.contents)
 
     def release_state(self) -> None:
         super().release_state()
@@ -108,7 +112,7 @@ class DatastoreMachine(Machine, Prepare):
         if not self.is_starting:
             return
         if self._binding is not None:
-            self._compatibility.check_start()
+            self.compatibility.check_start()
         self.is_starting = self._checks_next_state = False
 
     def blank_copy(self) -> Machine:
@@ -133,7 +137,7 @@ class DatastoreMachine(Machine, Prepare):
         self.forget_strays()
         self.node_host.note_running_batch()
         last_index = max(self.index, self._reached_index)
-        return BatchRun(self, self._binding, self._dispatcher, batch, last_index, self._compatibility.extension).run()
+        return BatchRun(self, self._binding, self._dispatcher, batch, last_index, self.compatibility.extension).run()
 
     def _is_exempt(self, command: bytes) -> bool:
         with suppress(Exception):  # a failing `frees_space` must not stop the leader
@@ -193,7 +197,7 @@ class DatastoreMachine(Machine, Prepare):
 
     def _use_schema(self, binding: Binding, version: int) -> None:
         """Called whenever the recorded schema has changed. A conflict fails only the calls that meet it."""
-        found = self._compatibility = Compatibility(self.declared, version, binding.contents.schema)
+        found = self.compatibility = Compatibility(self.declared, version, binding.contents.schema)
         binding.use_schema(found.schema, found.unusable_fields(is_starting=self.is_starting))
         self._measured = _Measured()  # the ledger then finds the added tables and their indexes
         self._measured.contents = binding.contents
@@ -252,11 +256,10 @@ class DatastoreMachine(Machine, Prepare):
         await self._check_activated_types(version, index)
         self._moment.index = index
         self._raise_format(format)
-        old, binding = self.interface, self._binding
-        contents = None if binding is None else binding.contents
+        old, binding, contents = self.interface, self._binding, self.contents
 
         async with checked_afterwards(self.node_host.replay_checks, index):
-            if binding is not None and (obstacle := self._compatibility.obstacle_to_migration()):
+            if binding is not None and (obstacle := self.compatibility.obstacle_to_migration()):
                 self.snapshot_is_due.set()
                 raise stays_active(old, obstacle)
 

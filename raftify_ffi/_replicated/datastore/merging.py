@@ -42,6 +42,11 @@ class Difference(NamedTuple):
         return self.edit in (Edit.NO_DEFAULT, Edit.CHANGED)
 
     @property
+    def loses_data(self) -> bool:
+        """Whether a migration could not read all of the data, if this release were its `before=` class."""
+        return self.is_conflict or self.edit is Edit.MISSING
+
+    @property
     def prevents_start(self) -> bool:
         return self.is_conflict or self.edit is Edit.POSSIBLE_RENAME
 
@@ -77,6 +82,13 @@ def merge(recorded: Schema, own: OwnSchema) -> Merged:
         text = _rename_text(own.class_name, added, missing)
         differences.append(Difference(Edit.POSSIBLE_RENAME, tuple(added), text, tuple(missing)))
     return Merged(Schema(fields), differences)
+
+
+def covers(recorded: list[Member], own: list[Member]) -> bool:
+    """Whether a type has everything that the recorded one has, and at most additions that need no migration."""
+    merger = _FieldMerger("", frozenset())
+    merger.merge_field("", Field("", recorded), Field("", own))
+    return all(one.edit is Edit.ADDED for one in merger.differences)
 
 
 def as_recorded(schema: Schema) -> Schema:

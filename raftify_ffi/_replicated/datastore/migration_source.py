@@ -1,12 +1,42 @@
-"""Writes the source of a migration, for the error of a release that needs one."""
+"""Writes the source of a migration, for the error of a release that needs one.
+
+The `before=` class has the recorded types. It uses the release's own classes wherever they can read the data.
+"""
 
 from __future__ import annotations
 
+import itertools
 import json
+import sys
+import typing
+from collections.abc import Collection
+from typing import Any, Final
 
+from msgspec import inspect as seen
+
+from ..codec.records import class_of
+from ..codec.type_info import ModelType, bare
+from ..codec.type_text import SCALARS
 from ..definition.interface import Interface
-from .merging import Difference
-from .schema import Schema
+from ..versions.declarations import declarations_of
+from .merging import covers
+from .schema import NONE, RECORD, VALUES, VARIABLE_TUPLE, Field, Member, Schema, flattened, members_of, own_schema
+
+#: Stands for a value that only the developer can supply.
+PLACEHOLDER: Final = "..."
+
+#: The module that has `NotRequired`.
+_TYPING: Final = "typing" if sys.version_info >= (3, 11) else "typing_extensions"
+_INDENT: Final = "    "
+_COLLECTIONS: Final = {"list": "list", "set": "set", "frozenset": "frozenset", VARIABLE_TUPLE: "tuple"}
+#: The scalars that each of these types takes as its argument.
+_CASTS: Final = {
+    "str": ("int", "float", "Decimal", "UUID", "date", "time", "datetime", VALUES),
+    "int": ("str", "bool"),
+    "float": ("str", "int", "Decimal"),
+    "Decimal": ("str", "int"),
+    "UUID": ("str",),
+}
 
 
 def class_line(interface: Interface, active: int) -> str:
@@ -14,10 +44,269 @@ def class_line(interface: Interface, active: int) -> str:
     cls = interface.cls
     words = [base.__name__ for base in cls.__bases__]
     if interface.name != cls.__name__:
-        words.append(f"name={json.dumps(interface.name)}")
+        words.append(f"name={_literal(interface.name)}")
     words += [f"version={active + 1}", f"before={cls.__name__}V{active}"]
     return f"class {cls.__name__}({', '.join(words)}):"
 
 
-def migration_source(interface: Interface, recorded: Schema, differences: list[Difference]) -> str:
-    return class_line(interface, interface.version)
+def migration_source(interface: Interface, recorded: Schema) -> str:
+    """Returns what to write in place of the first line of the class."""
+    return _Writer(interface, recorded).source()
+
+
+class _Writer:
+    def __init__(self, interface: Interface, recorded: Schema) -> None:
+        self._interface = interface
+        self._suffix = f"V{interface.version}"
+        self._old = {one.name: one for one in recorded.fields}
+        self._new = {one.name: one for one in own_schema(interface.cls).schema.fields}
+        #: The old field that each new one gets its value from.
+        self._sources = _sources(self._old, self._new)
+        self._declarations = declarations_of(interface)
+
+        self._imports = {"from raftify_ffi import Datastore, Table"}
+        #: The definitions of the old records by their names, inner ones first.
+        self._records: dict[str, str] = {}
+
+    def source(self) -> str:
+        interface = self._interface
+        before = f"{interface.cls.__name__}{self._suffix}"
+        version = f", version={interface.version}" if interface.version > 1 else ""
+        old_class = _block(
+            f"class {before}(Datastore, name={_literal(interface.name)}{version}):",
+            "# Copy the previous commands and queries here, or calls will fail until the activation.",
+            *([self._old_field(field) for field in self._old.values()] or ["pass"]),
+        )
+
+        statements = [line for field in self._new.values() for line in self._assignment(field)]
+        upgrade = _block(f"def upgrade(self, old: {before}) -> None:", *(statements or ["pass"]))
+        new_class = _block(class_line(interface, interface.version), upgrade, "", "# The fields and methods stay here.")
+        return "\n\n".join(["\n".join(sorted(self._imports)), *self._records.values(), old_class, new_class])
+
+    def _own_type(self, name: str) -> seen.Type:
+        """A table is described as a dict."""
+        return self._interface.layout.fields[name].info
+
+    def _is_unchanged(self, name: str) -> bool:
+        return name in self._old and name in self._new and covers(self._old[name].type, self._new[name].type)
+
+    # ---- the old types -----------------------------------------------------------------------------------------------
+
+    def _old_field(self, field: Field) -> str:
+        written = self._declarations.get(f"{self._interface.name}.{field.name}")
+        if written and self._is_unchanged(field.name):
+            return written
+
+        target = next((name for name, source in self._sources.items() if source == field.name), None)
+        own = None if target is None else self._own_type(target)
+        if not field.is_table:
+            return f"{field.name}: {self._old_type(field.type, own)}"
+        return f"{field.name}: Table[{', '.join(self._old_items(field.type[0], own))}]"
+
+    def _old_type(self, recorded: list[Member], own: seen.Type | None) -> str:
+        if own is not None and covers(recorded, members_of(own)):
+            return self._own_text(own)
+        members = sorted(recorded, key=lambda member: member.kind == NONE)
+        return " | ".join(self._old_member(member, _counterpart(recorded, own)) for member in members)
+
+    def _old_items(self, member: Member, own: Any) -> list[str]:
+        own_items = _items_of(own)
+        if len(own_items) != len(member.items):
+            return [self._old_type(item, None) for item in member.items]
+        return list(map(self._old_type, member.items, own_items))
+
+    def _old_member(self, member: Member, own: Any) -> str:
+        if member.kind == RECORD:
+            return self._old_record(member, own)
+        return self._member_text(member, self._old_items(member, own))
+
+    def _old_record(self, record: Member, own: Any) -> str:
+        own_fields = _fields_of(own)
+        targets = {source: name for name, source in _sources([one.name for one in record.fields], own_fields).items()}
+        lines = []
+        for field in record.fields:
+            text = self._old_type(field.type, own_fields[targets[field.name]].type if field.name in targets else None)
+            if field.is_optional:
+                self._imports.add(f"import {_TYPING}")
+                text = f"{_TYPING}.NotRequired[{text}]"
+            lines.append(f"{field.name}: {text}")
+
+        stem = class_of(own).__name__ if hasattr(own, "fields") else "Record"
+        names = (f"{stem}{number if number > 1 else ''}{self._suffix}" for number in itertools.count(1))
+        while True:
+            name = next(names)
+            definition = _block(self._record_line(name, record), *(lines or ["pass"]))
+            if self._records.setdefault(name, definition) == definition:
+                return name
+
+    def _record_line(self, name: str, record: Member) -> str:
+        if record.is_model:
+            self._imports.add("import pydantic")
+            return f"class {name}(pydantic.BaseModel, frozen=True):"
+        if any(field.is_optional for field in record.fields):
+            return f"class {name}({_TYPING}.TypedDict):"
+        if record.tag is None and not record.is_array:
+            self._imports.add("import dataclasses")
+            return f"@dataclasses.dataclass(frozen=True)\nclass {name}:"
+
+        self._imports.add("import msgspec")
+        options = ["frozen=True", *["array_like=True"] * record.is_array]
+        if record.tag is not None:
+            options += [f"tag_field={_literal(record.tag[0])}", f"tag={_literal(record.tag[1])}"]
+        return f"class {name}(msgspec.Struct, {', '.join(options)}):"
+
+    def _own_text(self, info: seen.Type) -> str:
+        texts = []
+        for one in flattened(info):
+            if hasattr(one, "fields") or isinstance(one, seen.EnumType):
+                texts.append(_class_text(one.cls))  # type: ignore[attr-defined]
+            else:
+                items = list(map(self._own_text, _items_of(one)))
+                texts += [self._member_text(member, items) for member in members_of(one)]
+        return " | ".join(texts)
+
+    def _member_text(self, member: Member, items: list[str]) -> str:
+        if member.kind == VALUES:
+            self._imports.add("import typing")
+            return f"typing.Literal[{', '.join(map(_literal, member.values))}]"
+        if member.kind == VARIABLE_TUPLE:
+            return f"tuple[{items[0]}, ...]"
+        return f"{member.kind}[{', '.join(items)}]" if member.items else self._scalar_text(member.kind)
+
+    def _scalar_text(self, kind: str) -> str:
+        if kind == "Json":
+            self._imports.add("from raftify_ffi import Json")
+        module = getattr(SCALARS.get(kind), "__module__", "builtins")
+        if module == "builtins":
+            return kind
+        alias = "dt" if module == "datetime" else module  # the application may import the class under that name
+        self._imports.add(f"import {module}" if alias == module else f"import {module} as {alias}")
+        return f"{alias}.{kind}"
+
+    # ---- `upgrade` ---------------------------------------------------------------------------------------------------
+
+    def _assignment(self, field: Field) -> list[str]:
+        target, source = f"self.{field.name}", self._sources.get(field.name)
+        if self._is_unchanged(field.name) or (source is None and field.default is not None):
+            return []
+        if source is None:
+            return [f"{target} = {'Table()' if field.is_table else PLACEHOLDER}"]
+
+        old, own = self._old[source], self._own_type(field.name)
+        if covers(old.type, field.type):
+            return [f"{target} = old.{source}"]
+        if not (old.is_table and field.is_table):
+            return [f"{target} = {self._converted(f'old.{source}', old.type, own)}"]
+
+        key, row = map(self._converted, ("key", "row"), old.type[0].items, _items_of(own))
+        return [f"{target} = Table()", _block(f"for key, row in old.{source}.items():", f"{target}[{key}] = {row}")]
+
+    def _converted(self, value: str, recorded: list[Member], own: seen.Type) -> str:
+        """Returns an expression of the new type for an expression of the old one."""
+        if covers(recorded, members_of(own)):
+            return value
+        present = [member for member in recorded if member.kind != NONE]
+        target = _counterpart(recorded, own)
+        if target is None:
+            return PLACEHOLDER
+
+        converted = value if covers(present, members_of(own)) else self._converted_member(value, present[0], target)
+        if present == recorded:
+            return converted
+        is_optional = any(member.kind == NONE for member in members_of(own))
+        return f"({None if is_optional else PLACEHOLDER} if {value} is None else {converted})"
+
+    def _converted_member(self, value: str, old: Member, own: Any) -> str:
+        new = members_of(own)[-1]
+        if old.kind == new.kind == RECORD:
+            return self._converted_record(value, old, own)
+        if new.kind == VALUES:
+            return _converted_value(value, old, new, own)
+        if old.kind in _CASTS.get(new.kind, ()):
+            return f"{self._scalar_text(new.kind)}({value})"
+
+        if old.kind in _COLLECTIONS and new.kind in _COLLECTIONS:
+            item = self._converted("item", old.items[0], own.item_type)
+            return f"{_COLLECTIONS[new.kind]}({item} for item in {value})"
+        if old.kind == new.kind == "dict":
+            key, item = map(self._converted, ("name", "item"), old.items, _items_of(own))
+            return f"{{{key}: {item} for name, item in {value}.items()}}"
+        return PLACEHOLDER
+
+    def _converted_record(self, value: str, old: Member, own: Any) -> str:
+        if any(field.is_optional for field in old.fields):
+            return PLACEHOLDER
+        old_fields, own_fields = {one.name: one for one in old.fields}, _fields_of(own)
+        sources = _sources(old_fields, own_fields)
+
+        arguments = []
+        for name, field in own_fields.items():
+            if name in sources:
+                source = old_fields[sources[name]]
+                arguments.append(f"{field.name}={self._converted(f'{value}.{source.name}', source.type, field.type)}")
+            elif field.required:
+                arguments.append(f"{field.name}={PLACEHOLDER}")
+
+        model_fields = class_of(own).model_fields.values() if isinstance(own, ModelType) else ()
+        has_aliases = any(one.validation_alias for one in model_fields)
+        return f"{_class_text(own.cls)}{'.model_construct' * has_aliases}({', '.join(arguments)})"
+
+
+def _converted_value(value: str, old: Member, new: Member, own: Any) -> str:
+    """An enum member keeps its name if it can, and otherwise its value."""
+    targets = {source: target for target, source in _sources(old.values, new.values).items()}
+    targets |= {old.names[name]: target for name, target in new.names.items() if name in old.names}
+    pairs = [
+        f"{_literal(one)}: {_literal(targets[one]) if one in targets else PLACEHOLDER}"
+        for one in old.values
+        if targets.get(one) != one
+    ]
+
+    converted = f"{{{', '.join(pairs)}}}.get({value}, {value})" if pairs else value
+    return f"{_class_text(own.cls)}({converted})" if isinstance(own, seen.EnumType) else converted
+
+
+def _sources(old: Collection[Any], new: Collection[Any]) -> dict[Any, Any]:
+    """Returns the old name of each new one. It assumes a rename only if there is a single candidate."""
+    sources = {name: name for name in new if name in old}
+    added = [name for name in new if name not in old]
+    missing = [name for name in old if name not in new]
+    if len(added) == len(missing) == 1:
+        sources[added[0]] = missing[0]
+    return sources
+
+
+def _counterpart(recorded: list[Member], own: seen.Type | None) -> seen.Type | None:
+    """Returns the release's type without None, unless either type is a union of several others."""
+    if own is None or sum(member.kind != NONE for member in recorded) != 1:
+        return None
+    present = [one for one in flattened(own) if not isinstance(one, seen.NoneType)]
+    return present[0] if len(present) == 1 else None
+
+
+def _items_of(info: Any) -> list[seen.Type]:
+    info = None if info is None else bare(info)
+    if isinstance(info, seen.DictType):
+        return [info.key_type, info.value_type]
+    if isinstance(info, seen.CollectionType):
+        return [info.item_type]
+    return list(getattr(info, "item_types", ()))
+
+
+def _fields_of(info: Any) -> dict[str, seen.Field]:
+    return {field.encode_name: field for field in getattr(info, "fields", ())}
+
+
+def _class_text(cls: Any) -> str:
+    if arguments := typing.get_args(cls):
+        return f"{cls.__name__}[{', '.join(map(_class_text, arguments))}]"
+    return str(getattr(cls, "__qualname__", cls)).rpartition("<locals>.")[2]
+
+
+def _literal(value: str | int) -> str:
+    return json.dumps(value, ensure_ascii=False) if isinstance(value, str) else repr(value)
+
+
+def _block(first: str, *body: str) -> str:
+    lines = "\n".join(body).split("\n")
+    return "\n".join([first, *(f"{_INDENT}{line}" if line else "" for line in lines)])

@@ -32,7 +32,7 @@ TABLE: Final = "Table"
 NONE: Final = "None"
 RECORD: Final = "record"
 VALUES: Final = "values"
-_VARIABLE_TUPLE: Final = "tuple..."
+VARIABLE_TUPLE: Final = "tuple..."
 
 
 class Member(msgspec.Struct, omit_defaults=True):
@@ -158,7 +158,7 @@ class _Describer:
         if type(info) in COLLECTION_TYPES:
             return Member(COLLECTION_TYPES[type(info)].__name__, [self.members(info.item_type)])
         if isinstance(info, seen.VarTupleType):
-            return Member(_VARIABLE_TUPLE, [self.members(info.item_type)])
+            return Member(VARIABLE_TUPLE, [self.members(info.item_type)])
         if isinstance(info, seen.TupleType):
             return Member("tuple", [self.members(item) for item in info.item_types])
         if isinstance(info, seen.DictType):
@@ -219,6 +219,6 @@ def _member_text(member: Member) -> str:
         return f"({inner})" if member.is_array else f"{'model ' * member.is_model}{{{inner}}}"
 
     inner = ", ".join(map(type_text, member.items))
-    if member.kind == _VARIABLE_TUPLE:
+    if member.kind == VARIABLE_TUPLE:
         return f"tuple[{inner}, ...]"
     return f"{member.kind}[{inner}]" if inner else member.kind
