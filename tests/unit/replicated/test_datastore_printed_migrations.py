@@ -1,0 +1,151 @@
+"""The migration that the error of a refused release prints works when it is pasted."""
+
+import textwrap
+
+import pytest
+
+from raftify_ffi import WrongDirectory
+from support.replicated.datastore_sources import load, with_printed_migration
+from support.replicated.datastores import Pair
+
+
+def desk(records, fields, fill="pass", keywords=""):
+    lines = [f"class Desk(Datastore{keywords}):", *fields, "@command", "def fill(self) -> None:", f"    {fill}"]
+    return textwrap.dedent(records) + "\n" + "\n    ".join(lines) + "\n"
+
+
+USERS = ["users: Table[str, User]"]
+COLOR = "class Color(enum.Enum):\n    RED = {}\n    BLUE = {}\n"
+ADDRESS = "@dataclass\nclass Address:\n    city: str\n"
+SHAPES = """
+class Circle(msgspec.Struct, tag=True):
+    radius: int
+class Point(NamedTuple):
+    x: {}
+"""
+
+#: The old release, the new one, and an expression that is true after the migration.
+EDITS = {
+    "a renamed field": (
+        desk(
+            ADDRESS + "@dataclass\nclass User:\n    home: Address\n    born: date\n    nick: str = ''",
+            [*USERS, "homes: Table[int, Address]", "count: int = 0"],
+            "self.users['a'] = User(Address('Rome'), date(2000, 1, 2), 'ann'); self.homes[1] = Address('Oslo'); self.count = 4",
+        ),
+        desk(
+            ADDRESS + "@dataclass\nclass User:\n    home: Address\n    born: date\n    name: str = ''",
+            [*USERS, "homes: Table[int, Address]", "count: int = 0"],
+        ),
+        "(desk.users['a'], desk.homes[1], desk.count) == (User(Address('Rome'), date(2000, 1, 2), 'ann'), Address('Oslo'), 4)",
+    ),
+    "a renamed table, at version 2": (
+        desk(ADDRESS, ["homes: Table[int, Address]"], "self.homes[1] = Address('Oslo')", ", name='Office', version=2"),
+        desk(ADDRESS, ["places: Table[int, Address]"], keywords=", name='Office', version=2"),
+        "dict(desk.places) == {1: Address('Oslo')}",
+    ),
+    "a renamed field of the class": (
+        desk("", ["count: int = 0"], "self.count = 4"),
+        desk("", ["total: int = 0"]),
+        "desk.total == 4",
+    ),
+    "other scalars, with additions": (
+        desk("", ["prices: Table[int, int | None]", "count: int = 0"], "self.prices.update({1: 5, 2: None})"),
+        desk("", ["prices: Table[str, Decimal | None]", "count: str = ''", "notes: Table[int, str]", "more: int = 3"]),
+        "(dict(desk.prices), desk.count, len(desk.notes), desk.more) == ({'1': Decimal(5), '2': None}, '0', 0, 3)",
+    ),
+    "a nested model with an alias": (
+        desk(
+            """
+            class Pet(pydantic.BaseModel):
+                age: int
+            class User(pydantic.BaseModel):
+                pets: dict[str, list[Pet]]
+                seen: datetime | None = None
+            """,
+            USERS,
+            "self.users['a'] = User(pets={'cats': [Pet(age=3)]})",
+        ),
+        desk(
+            """
+            class Pet(pydantic.BaseModel):
+                age: str = pydantic.Field(alias="Age")
+            class User(pydantic.BaseModel):
+                pets: dict[str, list[Pet]]
+                seen: datetime | None = None
+            """,
+            USERS,
+        ),
+        "desk.users['a'].pets['cats'][0].age == '3'",
+    ),
+    "a renumbered enum": (
+        desk(COLOR.format(1, 2), ["colors: Table[int, Color]"], "self.colors[1] = Color.RED"),
+        desk(COLOR.format(2, 1), ["colors: Table[int, Color]"]),
+        "desk.colors[1] is Color.RED",
+    ),
+    "a renamed value": (
+        desk("", ["states: Table[int, Literal['open', 'done']]"], "self.states[1] = 'open'; self.states[2] = 'done'"),
+        desk("", ["states: Table[int, Literal['active', 'done']]"]),
+        "dict(desk.states) == {1: 'active', 2: 'done'}",
+    ),
+    "tagged and array records": (
+        desk(
+            SHAPES.format("int"), ["shapes: Table[int, Circle]", "at: Point = Point(0)"], "self.shapes[1] = Circle(2)"
+        ),
+        desk(
+            SHAPES.format("float").replace("radius: int", "size: int"),
+            ["shapes: Table[int, Circle]", "at: Point = Point(0.0)"],
+        ),
+        "(desk.shapes[1].size, repr(desk.at)) == (2, 'Point(x=0.0)')",
+    ),
+    "a removed field without a default": (
+        desk("@dataclass\nclass User:\n    id: int\n    nick: str", USERS, "self.users['a'] = User(1, 'ann')"),
+        desk("@dataclass\nclass User:\n    id: int", USERS),
+        "desk.users['a'] == User(1)",
+    ),
+}
+
+
+async def refusal(old, new):
+    old_desk = load(old).Desk
+    pair = Pair(old_desk)
+    pair.call(old_desk.fill)
+    previous = pair.leader, pair.follower
+    with pytest.raises(WrongDirectory) as raised:
+        await pair.restart(load(new).Desk)
+    pair.leader, pair.follower = previous
+    return pair, str(raised.value)
+
+
+@pytest.mark.parametrize("edit", EDITS)
+async def test_the_printed_migration_keeps_the_data(edit):
+    old, new, expected = EDITS[edit]
+    pair, message = await refusal(old, new)
+
+    module = load(with_printed_migration(new, message))
+    await pair.restart(module.Desk)
+    assert pair.leader.activation.obstacle_to_next_version() == ""
+    await pair.upgrade(pair.leader.interface.version + 1)
+
+    assert eval(expected, vars(module), {"desk": pair.state})
+    await pair.assert_equal()
+
+
+async def test_retiring_is_offered_second_and_works_too():
+    old, new, _ = EDITS["a renamed field"]
+    pair, message = await refusal(old, new)
+
+    keyword = 'retired=["User.nick"]'
+    assert message.index("before=DeskV1") < message.index(f"add `{keyword}` to the class Desk")
+    await pair.restart(load(new.replace("Desk(Datastore", f"Desk(Datastore, {keyword}")).Desk)
+    assert pair.state.users["a"].name == ""
+
+
+async def test_retiring_is_not_offered_where_it_would_not_help():
+    _, message = await refusal(*EDITS["a removed field without a default"][:2])
+    assert "retired" not in message
+
+
+async def test_a_value_that_cannot_be_derived_is_left_to_the_developer():
+    _, message = await refusal(desk("", ["when: int = 0"]), desk("", ["when: date = date.min"]))
+    assert "self.when = ...\n" in message
+    assert "supply any value that is `...`" in message
