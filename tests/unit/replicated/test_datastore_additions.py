@@ -11,7 +11,6 @@ from raftify_ffi import Datastore, Refused, Table, WrongDirectory, command
 from raftify_ffi._replicated.datastore.machine import new_machine
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair
-from support.seeds import seeds
 
 TABLE = Table[str, int]
 
@@ -245,7 +244,7 @@ async def test_only_the_last_schema_of_a_replay_decides_the_start():
 
     refused = replay(release(users=TABLE, old=TABLE, renamed=TABLE))
     with pytest.raises(Refused, match="may be a rename"):
-        refused.state.renamed
+        len(refused.state.renamed)
     pair.leader = refused
     with pytest.raises(WrongDirectory, match="adds renamed and lacks new"):
         pair.prepare(pair.encode(Base.put, "users", 1))
@@ -291,7 +290,7 @@ def test_members_must_have_the_same_class_before_a_migration():
 # ---- against a model -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", seeds(10))
+@pytest.mark.parametrize("seed", range(10))
 async def test_any_sequence_of_releases_keeps_every_value(seed):
     rng = random.Random(seed)
     #: The recorded tables and fields.

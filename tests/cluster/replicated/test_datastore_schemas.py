@@ -1,0 +1,181 @@
+"""Nodes that start with another release of a datastore, or meet its schema while they run."""
+
+import asyncio
+
+import pytest
+
+from raftify_ffi import RaftError, Refused
+from support.harness import TIMEOUT, LoopCluster, one_node
+from support.replicated.datastore_sources import load, with_printed_migration
+from support.running.cli_runner import raftify_cli
+
+FIRST = """
+@dataclass
+class User:
+    id: int
+    nick: str = ""
+
+class Desk(Datastore):
+    users: Table[int, User]
+
+    @command
+    def add(self, id: int) -> None:
+        self.users[id] = User(id, "ann")
+
+    @command
+    def note(self, text: str) -> None:
+        self.notes[1] = text
+"""
+RENAMED = FIRST.replace("nick:", "name:")
+
+
+def with_fields(*fields, source=FIRST):
+    return source.replace("User]\n", "User]\n" + "".join(f"    {field}\n" for field in fields), 1)
+
+
+Desk = load(FIRST).Desk
+
+
+def users_of(desk):
+    return {key: tuple(vars(user).values()) for key, user in desk.users.items()}
+
+
+class Releases(dict):
+    """Creates the store of each node from the source that is deployed there."""
+
+    def __call__(self, node_id):
+        return load(self.get(node_id, FIRST)).Desk()
+
+
+async def deploy(cluster, releases, node, source):
+    releases[node.id] = source
+    await node.restart()
+    await node.raft.wait_for(ready=True, timeout=TIMEOUT)
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@pytest.mark.parametrize("changed_code", ["report", "refuse"])
+async def test_a_refused_start_prints_a_migration_and_damages_nothing(tmp_path, has_snapshot, changed_code):
+    def node(source):
+        timeout = TIMEOUT if has_snapshot else 0
+        return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=timeout, changed_code=changed_code)
+
+    async with node(FIRST) as raft:
+        await raft.call(Desk.add, 1)
+
+    with pytest.raises(RaftError, match="adds name and lacks nick") as raised:
+        async with node(RENAMED):
+            pytest.fail("the node has started")
+    message = str(raised.value)
+    assert message.index("before=DeskV1") < message.index("retired=") < message.index("you can delete")
+
+    async with node(FIRST) as raft:
+        await raft.call(Desk.add, 2)
+    async with node(with_printed_migration(RENAMED, message)) as raft:
+        await raft.set_version(2)
+        assert await raft.read(users_of) == {1: (1, "ann"), 2: (2, "ann")}
+
+
+async def test_a_release_is_compared_with_the_last_schema_in_the_log(tmp_path):
+    def node(*fields):
+        return one_node(tmp_path, load(with_fields(*fields)).Desk(), shutdown_snapshot_timeout=0)
+
+    async with node("old: int = 0") as raft:
+        await raft.call(Desk.add, 1)
+        await raft.snapshot()
+    async with node("old: int = 0", "notes: Table[int, str]") as raft:
+        await raft.call(Desk.note, "kept")
+        await raft.call(Desk.add, 2)
+
+    with pytest.raises(RaftError, match=r"notes\[…\] was str, but is now int"):
+        async with node("old: int = 0", "notes: Table[int, int]") as raft:
+            await raft.wait_for(ready=True, timeout=TIMEOUT)
+    async with node("notes: Table[int, str]") as raft:  # against the snapshot alone, it would look like a rename
+        assert await raft.read(lambda desk: dict(desk.notes)) == {1: "kept"}
+
+
+async def test_a_node_is_refused_for_a_schema_that_it_meets_while_catching_up(tmp_path):
+    releases = Releases()
+    async with LoopCluster(releases, tmp_path) as cluster:
+        behind, newer = cluster.followers
+        await behind.stop()
+        await deploy(cluster, releases, newer, with_fields("notes: Table[int, str]"))
+        await cluster.transfer(newer)
+        await cluster.call(Desk.note, "kept")
+
+        releases[behind.id] = with_fields("memos: Table[int, str]")
+        await behind.start(settle=False)
+        with pytest.raises(RaftError, match=r"(?s)adds memos and lacks notes.*you can delete"):
+            await behind.raft.wait_for(ready=True, timeout=TIMEOUT)
+        await behind.kill(settle=False)
+
+        releases[behind.id] = FIRST
+        await behind.start()
+        assert await cluster.states_equal()
+
+
+async def test_a_running_node_that_meets_a_conflict_keeps_applying_and_is_unhealthy(tmp_path):
+    releases = Releases()
+    async with LoopCluster(releases, tmp_path) as cluster:
+        winner, loser = cluster.followers
+        await deploy(cluster, releases, winner, with_fields("notes: Table[int, str]"))
+        await deploy(cluster, releases, loser, with_fields("notes: Table[int, bytes]"))
+        await cluster.transfer(winner)
+        await cluster.call(Desk.note, "kept")
+
+        await cluster.transfer(loser)
+        with pytest.raises(Refused, match="cannot use notes"):
+            await loser.raft.call(Desk.note, "lost")
+        await loser.raft.call(Desk.add, 1)
+        assert await cluster.states_equal()
+
+        def health():
+            return raftify_cli(tmp_path, "health", cluster.addrs[winner.id], "--timeout", "1")
+
+        unhealthy = await asyncio.to_thread(health)
+        assert unhealthy.returncode == 5
+        assert "cannot use notes" in unhealthy.stdout + unhealthy.stderr
+
+        await deploy(cluster, releases, loser, releases[winner.id])
+        assert await loser.raft.read(lambda desk: dict(desk.notes)) == {1: "kept"}
+        assert loser.status.store_notice is None
+
+
+async def test_a_watch_follows_a_table_from_before_it_is_recorded(tmp_path):
+    source = with_fields("notes: Table[int, str]")
+    source += "\n    @query\n    def all_notes(self) -> list[str]:\n        return list(self.notes.values())\n"
+    releases = Releases()
+    async with LoopCluster(releases, tmp_path) as cluster:
+        watcher, writer = cluster.followers
+        for node in (watcher, writer):
+            await deploy(cluster, releases, node, source)
+
+        async with watcher.raft.watch(type(watcher.store).all_notes) as results:
+            assert await anext(results) == []
+            await cluster.transfer(writer)
+            await cluster.call(Desk.note, "first")
+            assert await anext(results) == ["first"]
+
+
+async def test_a_new_node_joins_a_migrated_cluster_with_a_later_release(tmp_path):
+    before = FIRST.replace("Desk(Datastore", "DeskV1(Datastore, name='Desk'")
+    second = before + FIRST.replace("Desk(Datastore", "Desk(Datastore, version=2, before=DeskV1")
+    third = before + with_fields("more: int = 3").replace("Desk(Datastore", "Desk(Datastore, version=2, before=DeskV1")
+    releases = Releases()
+    async with LoopCluster(releases, tmp_path) as cluster:
+        await cluster.call(Desk.add, 1)
+        for node in cluster.nodes:
+            await deploy(cluster, releases, node, second)
+        await cluster.leader.raft.set_version(2)
+        await cluster.leader.raft.call(load(second).Desk.add, 2)
+        await asyncio.sleep(1)
+        from raftify_ffi import Raft
+        from raftify_ffi.testing import quick_config
+        from support.harness import free_addrs
+
+        for number, source in ((4, third), (5, third[len(before) :].replace(", before=DeskV1", ""))):
+            raft = Raft.build(number, free_addrs(1)[0], load(source).Desk(), quick_config(tmp_path / "new"), peers={})
+            async with raft:
+                await raft.join(cluster.addrs[cluster.leader.id])
+                await raft.wait_for(ready=True, timeout=10)
+                assert len(await raft.read(users_of)) == 2

@@ -1,0 +1,130 @@
+"""`rehearse` says whether a restart is enough for a datastore, from the previous release, a directory or a backup."""
+
+import asyncio
+import json
+
+import pytest
+
+from raftify_ffi import connect
+from support.harness import free_addrs, one_node
+from support.replicated.datastore_sources import HEADER, load, with_printed_migration
+from support.running.cli_runner import answer, raftify_cli
+
+FIRST = """
+@dataclass
+class User:
+    state: Literal["new", "gone"]
+    nick: str = ""
+
+class Desk(Datastore):
+    users: Table[str, User]
+    old: int = 0
+
+    @command
+    def add(self, name: str) -> None:
+        self.users[name] = User("gone" if name == "bob" else "new")
+"""
+RENAMED = FIRST.replace("nick:", "name:")
+#: Every kind of edit that needs no migration.
+EDITED = (
+    RENAMED.replace("old: int = 0", "notes: Table[int, str]\n    count: int = 5")
+    .replace('"gone"]', '"gone", "banned"] | None')
+    .replace("(Datastore", "(Datastore, retired=['old', 'User.nick']")
+)
+
+
+def write(directory, **sources):
+    for name, source in sources.items():
+        (directory / name).mkdir(exist_ok=True)
+        (directory / name / "desk.py").write_text(HEADER + source)
+
+
+def rehearse(directory, source, *arguments):
+    write(directory, new=source, old=FIRST)
+    return raftify_cli(directory, "rehearse", "--store", "new/desk.py:Desk", *arguments)
+
+
+@pytest.fixture(scope="module")
+def data(tmp_path_factory):
+    """A directory with the log of a node in `logs`, and its `backup`."""
+    directory = tmp_path_factory.mktemp("data")
+
+    async def fill():
+        desk, (addr,) = load(FIRST).Desk, free_addrs(1)
+        async with one_node(directory / "logs", desk(), addr=addr, shutdown_snapshot_timeout=0) as raft:
+            for name in ("ann", "bob"):
+                await raft.call(desk.add, name)
+            async with connect(addr) as client:
+                await client.backup(directory / "backup")
+
+    asyncio.run(fill())
+    return directory
+
+
+SOURCES = [
+    pytest.param(["--against", "old/desk.py:Desk"], id="release"),
+    pytest.param(["logs"], id="directory", marks=pytest.mark.deep),
+    pytest.param(["backup"], id="backup"),
+    pytest.param(["logs", "--against", "old/desk.py:Desk"], id="both", marks=pytest.mark.deep),
+]
+
+
+@pytest.mark.parametrize("arguments", SOURCES)
+def test_a_restart_is_enough_for_the_listed_edits(data, arguments):
+    done = rehearse(data, EDITED, *arguments, "-o", "table")
+
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "ok: Desk.notes was added" in done.stdout
+    assert ("Every row was decoded (2 in all)." in done.stdout) == (arguments[0] != "--against")
+    assert done.stdout.endswith("A restart is enough.\n")
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("arguments", SOURCES)
+@pytest.mark.parametrize(
+    ("source", "problem"),
+    [(RENAMED, "adds name and lacks nick"), (FIRST.replace("(Datastore", "(Datastore, version=2"), "`before=`")],
+    ids=["rename", "version"],
+)
+def test_a_missing_migration_fails(data, arguments, source, problem):
+    done = rehearse(data, source, *arguments)
+
+    assert done.returncode == 1
+    assert problem in done.stderr
+    assert json.loads(done.stdout)["restart_is_enough"] is False
+
+
+@pytest.mark.deep
+def test_the_printed_migration_passes_and_needs_an_activation(data):
+    migrated = with_printed_migration(RENAMED, rehearse(data, RENAMED, "backup").stderr)
+
+    for arguments in SOURCES:
+        report = answer(rehearse(data, migrated, *arguments.values[0]))
+        assert (report["restart_is_enough"], report["version_to_activate"], report["problems"]) == (False, 2, [])
+
+    done = rehearse(data, migrated.replace("    old: int\n", "", 1), "backup")
+    assert done.returncode == 1
+    assert "does not cover the recorded schema" in done.stderr
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("source", ["logs", "backup"])
+def test_a_row_that_cannot_be_decoded_is_named(data, source):
+    done = rehearse(data, FIRST.replace(', "gone"]', "]"), source)
+
+    assert done.returncode == 1
+    assert "cannot decode 1 of the stored values" in done.stderr
+    assert "Desk.users['bob']" in done.stderr
+
+
+def test_an_old_backup_is_restored_by_a_later_release(data, tmp_path):
+    (addr,) = free_addrs(1)
+    answer(raftify_cli(tmp_path, "snapshot", "restore", str(data / "backup"), "--peers", f"1={addr}", "--into", "logs"))
+
+    async def restored():
+        desk = load(EDITED).Desk
+        async with one_node(tmp_path / "logs", desk(), addr=addr) as raft:
+            await raft.call(desk.add, "cy")
+            return await raft.read(lambda state: ({key: one.state for key, one in state.users.items()}, state.count))
+
+    assert asyncio.run(restored()) == ({"ann": "new", "bob": "gone", "cy": "new"}, 5)
