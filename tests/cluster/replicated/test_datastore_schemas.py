@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
-from raftify_ffi import RaftError, Refused
-from support.harness import TIMEOUT, LoopCluster, one_node
+from raftify_ffi import Raft, RaftError, Refused
+from raftify_ffi.testing import quick_config
+from support.harness import LoopCluster, free_addrs, one_node
+from support.polling import TIMEOUT
 from support.replicated.datastore_sources import load, with_printed_migration
 from support.running.cli_runner import raftify_cli
 
@@ -33,7 +35,9 @@ def with_fields(*fields, source=FIRST):
     return source.replace("User]\n", "User]\n" + "".join(f"    {field}\n" for field in fields), 1)
 
 
-Desk = load(FIRST).Desk
+async def call(raft, name, *arguments):
+    """Calls a method of the node's own release."""
+    return await raft.call(getattr(type(raft.store), name), *arguments)
 
 
 def users_of(desk):
@@ -61,7 +65,7 @@ async def test_a_refused_start_prints_a_migration_and_damages_nothing(tmp_path, 
         return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=timeout, changed_code=changed_code)
 
     async with node(FIRST) as raft:
-        await raft.call(Desk.add, 1)
+        await call(raft, "add", 1)
 
     with pytest.raises(RaftError, match="adds name and lacks nick") as raised:
         async with node(RENAMED):
@@ -70,7 +74,7 @@ async def test_a_refused_start_prints_a_migration_and_damages_nothing(tmp_path, 
     assert message.index("before=DeskV1") < message.index("retired=") < message.index("you can delete")
 
     async with node(FIRST) as raft:
-        await raft.call(Desk.add, 2)
+        await call(raft, "add", 2)
     async with node(with_printed_migration(RENAMED, message)) as raft:
         await raft.set_version(2)
         assert await raft.read(users_of) == {1: (1, "ann"), 2: (2, "ann")}
@@ -81,11 +85,11 @@ async def test_a_release_is_compared_with_the_last_schema_in_the_log(tmp_path):
         return one_node(tmp_path, load(with_fields(*fields)).Desk(), shutdown_snapshot_timeout=0)
 
     async with node("old: int = 0") as raft:
-        await raft.call(Desk.add, 1)
+        await call(raft, "add", 1)
         await raft.snapshot()
     async with node("old: int = 0", "notes: Table[int, str]") as raft:
-        await raft.call(Desk.note, "kept")
-        await raft.call(Desk.add, 2)
+        await call(raft, "note", "kept")
+        await call(raft, "add", 2)
 
     with pytest.raises(RaftError, match=r"notes\[…\] was str, but is now int"):
         async with node("old: int = 0", "notes: Table[int, int]") as raft:
@@ -101,7 +105,7 @@ async def test_a_node_is_refused_for_a_schema_that_it_meets_while_catching_up(tm
         await behind.stop()
         await deploy(cluster, releases, newer, with_fields("notes: Table[int, str]"))
         await cluster.transfer(newer)
-        await cluster.call(Desk.note, "kept")
+        await call(cluster.leader.raft, "note", "kept")
 
         releases[behind.id] = with_fields("memos: Table[int, str]")
         await behind.start(settle=False)
@@ -121,12 +125,12 @@ async def test_a_running_node_that_meets_a_conflict_keeps_applying_and_is_unheal
         await deploy(cluster, releases, winner, with_fields("notes: Table[int, str]"))
         await deploy(cluster, releases, loser, with_fields("notes: Table[int, bytes]"))
         await cluster.transfer(winner)
-        await cluster.call(Desk.note, "kept")
+        await call(cluster.leader.raft, "note", "kept")
 
         await cluster.transfer(loser)
         with pytest.raises(Refused, match="cannot use notes"):
-            await loser.raft.call(Desk.note, "lost")
-        await loser.raft.call(Desk.add, 1)
+            await call(loser.raft, "note", "lost")
+        await call(loser.raft, "add", 1)
         assert await cluster.states_equal()
 
         def health():
@@ -153,7 +157,7 @@ async def test_a_watch_follows_a_table_from_before_it_is_recorded(tmp_path):
         async with watcher.raft.watch(type(watcher.store).all_notes) as results:
             assert await anext(results) == []
             await cluster.transfer(writer)
-            await cluster.call(Desk.note, "first")
+            await call(cluster.leader.raft, "note", "first")
             assert await anext(results) == ["first"]
 
 
@@ -163,19 +167,16 @@ async def test_a_new_node_joins_a_migrated_cluster_with_a_later_release(tmp_path
     third = before + with_fields("more: int = 3").replace("Desk(Datastore", "Desk(Datastore, version=2, before=DeskV1")
     releases = Releases()
     async with LoopCluster(releases, tmp_path) as cluster:
-        await cluster.call(Desk.add, 1)
+        await call(cluster.leader.raft, "add", 1)
         for node in cluster.nodes:
             await deploy(cluster, releases, node, second)
         await cluster.leader.raft.set_version(2)
-        await cluster.leader.raft.call(load(second).Desk.add, 2)
-        await asyncio.sleep(1)
-        from raftify_ffi import Raft
-        from raftify_ffi.testing import quick_config
-        from support.harness import free_addrs
+        await call(cluster.leader.raft, "add", 2)
 
-        for number, source in ((4, third), (5, third[len(before) :].replace(", before=DeskV1", ""))):
-            raft = Raft.build(number, free_addrs(1)[0], load(source).Desk(), quick_config(tmp_path / "new"), peers={})
-            async with raft:
-                await raft.join(cluster.addrs[cluster.leader.id])
-                await raft.wait_for(ready=True, timeout=10)
+        without_before = third.removeprefix(before).replace(", before=DeskV1", "")
+        for number, source in enumerate([third, without_before]):
+            config, seeds = quick_config(tmp_path / f"new-{number}"), list(cluster.addrs.values())
+            async with await Raft.join_cluster(
+                *free_addrs(1), load(source).Desk(), config, seeds=seeds, timeout=15
+            ) as raft:
                 assert len(await raft.read(users_of)) == 2

@@ -5,7 +5,6 @@ import json
 
 import pytest
 
-from raftify_ffi import connect
 from support.harness import free_addrs, one_node
 from support.replicated.datastore_sources import HEADER, load, with_printed_migration
 from support.running.cli_runner import answer, raftify_cli
@@ -54,8 +53,7 @@ def data(tmp_path_factory):
         async with one_node(directory / "logs", desk(), addr=addr, shutdown_snapshot_timeout=0) as raft:
             for name in ("ann", "bob"):
                 await raft.call(desk.add, name)
-            async with connect(addr) as client:
-                await client.backup(directory / "backup")
+            await raft.backup(directory / "backup")
 
     asyncio.run(fill())
     return directory
