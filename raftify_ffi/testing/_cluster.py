@@ -39,7 +39,7 @@ from .._util.introspect import signature
 from ._equality import Comparison
 from ._links import Links
 from ._ports import free_ports
-from ._states import first_difference, state_of
+from ._states import first_difference, state_of, stored_state
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -485,7 +485,7 @@ class Cluster(Generic[S]):
             self._comparable()
             nodes = await self._settled()
             index = nodes[0].status.applied_index
-            states = {node.id: await state_of(node.store) for node in nodes}
+            states = {node.id: stored_state(node.raft._driver.store) or await state_of(node.store) for node in nodes}
             # A command may have been applied while a snapshot was awaited.
             if all(node.status.applied_index == index for node in nodes) or time.monotonic() > deadline:
                 return first_difference(states)

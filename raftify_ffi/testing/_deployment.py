@@ -13,7 +13,6 @@ from .._bridge.recording import Recording
 from .._errors import WrongDirectory
 from .._replicated.api.nodes import DatastoreMachine, as_recorded, merge, short_advice, stored_schemas
 from ._describe import Described
-from ._states import State, places
 
 _MAX_LISTED_ROWS: Final = 5
 
@@ -128,13 +127,3 @@ def _error_of(decode: Callable[..., Any], *arguments: Any) -> str:
     except Exception as error:  # `__post_init__` may raise anything
         return text_of(error)
     return ""
-
-
-def stored_state(machine: DatastoreMachine) -> State:
-    """Returns the state as text, by path. It decodes no row, because the release may be unable to."""
-    name, contents = machine.interface.name, machine.contents
-    assert contents is not None
-    state = {f"{name}.{field}": repr(data) for field, data in sorted(contents.fields.items())}
-    for field, table in contents.tables.items():
-        state |= {f"{name}.{field}[{key!r}]": repr(data) for key, data in table.scan()}
-    return state | dict(places(f"{name}.alarms", contents.alarms))

@@ -7,7 +7,7 @@ from typing import Any
 
 from .._errors import InvalidArgument
 from .._node.raft import Raft
-from ._states import first_difference, state_at_once
+from ._states import first_difference, state_at_once, stored_state
 
 
 class Equality:
@@ -48,7 +48,7 @@ class Comparison:
         nodes = self._nodes()
         states = {}
         for node in nodes:
-            state = state_at_once(node.store)
+            state = stored_state(node._driver.store) or state_at_once(node.store)
             if state is None:
                 raise InvalidArgument(
                     f"{type(node.store).__name__}.snapshot must be awaited; use: assert await cluster.states_equal()"

@@ -19,9 +19,9 @@ from .._errors import Refused
 from .._replicated.api.nodes import DatastoreMachine
 from ._alone import Alone
 from ._crashes import Crashes
-from ._deployment import Deployment, check_data, check_directory, stored_state
+from ._deployment import Deployment, check_data, check_directory
 from ._peak_memory import peak_memory, reset_peak_memory
-from ._states import State
+from ._states import State, stored_state
 
 
 class ReplayLog(msgspec.Struct, frozen=True, tag=True):
@@ -229,6 +229,4 @@ async def _state_of(alone: Alone) -> State:
     """The log's initial state replaces whatever a class's `__init__` has set."""
     if alone.machine is not None and not alone.machine.has_begun:
         return {}
-    if isinstance(alone.machine, DatastoreMachine) and alone.machine.contents is not None:
-        return stored_state(alone.machine)
-    return await alone.state()
+    return stored_state(alone.store) or await alone.state()

@@ -13,6 +13,7 @@ import msgspec
 
 from .. import Replicated
 from .._replicated.api.classes import RESERVED_ATTRIBUTE
+from .._replicated.api.nodes import DatastoreMachine, stored_values
 from .._replicated.api.parts import TableBacked
 from .._util.models import is_model
 
@@ -89,6 +90,14 @@ def _text(value: Any, deep: int) -> str:
 def state_of_object(state: Replicated, name: str = "", skip: Container[tuple[type, str]] = ()) -> State:
     """Returns the fields of a `Replicated` object by path. `name` replaces the class name in the paths."""
     return dict(places(name or type(state).__name__, state, 0, skip))
+
+
+def stored_state(store: Store) -> State | None:
+    """Returns None unless the store has the state of a datastore. No row is decoded, because releases may differ in that."""
+    if not isinstance(store, DatastoreMachine) or store.contents is None:
+        return None
+    values = stored_values(store.interface.name, store.contents)
+    return dict(place for where, value in values.items() for place in places(where, value))
 
 
 def difference(mine: State, theirs: State, here: str, there: str) -> str:

@@ -2,6 +2,7 @@
 
 from ..datastore.advice import short_advice
 from ..datastore.batch import Rejection
+from ..datastore.digests import stored_values
 from ..datastore.machine import DatastoreMachine, new_machine
 from ..datastore.merging import as_recorded, merge
 from ..datastore.schema import OwnSchema, own_schema
@@ -35,4 +36,5 @@ __all__ = [
     "own_schema",
     "short_advice",
     "stored_schemas",
+    "stored_values",
 ]

@@ -31,17 +31,26 @@ class ContentsDigests(ClassDigests):
         return super().new_walk(interface, state) if contents is None else _ContentsWalk(interface.name, contents)
 
 
+def stored_values(name: str, contents: Contents) -> dict[str, Any]:
+    """Returns everything that nodes compare, by its place in the class with this name."""
+    return {place: fetch() for place, fetch in _places_of(name, contents).items()}
+
+
+def _places_of(name: str, contents: Contents) -> dict[str, Fetch]:
+    fields: dict[str, Fetch] = {f"the schema of {name}": lambda: contents.encoded_schema}
+    for field in contents.schema.fields:
+        if field.is_table:
+            fields[f"{name}.{field.name}"] = _LabelledTable(contents.tables[field.name], field).fetch
+        else:
+            fields[f"{name}.{field.name}"] = partial(contents.fields.get, field.name)
+    for attribute in _ALARM_FIELDS:
+        fields[f"{name}.alarms.{attribute}"] = partial(getattr, contents.alarms, attribute)
+    return fields
+
+
 class _ContentsWalk(StateWalk):
     def __init__(self, name: str, contents: Contents) -> None:
-        fields: dict[str, Fetch] = {f"the schema of {name}": lambda: contents.encoded_schema}
-        for field in contents.schema.fields:
-            if field.is_table:
-                fields[f"{name}.{field.name}"] = _LabelledTable(contents.tables[field.name], field).fetch
-            else:
-                fields[f"{name}.{field.name}"] = partial(contents.fields.get, field.name)
-        for attribute in _ALARM_FIELDS:
-            fields[f"{name}.alarms.{attribute}"] = partial(getattr, contents.alarms, attribute)
-        self._begin(Canonicalizer({}), fields)
+        self._begin(Canonicalizer({}), _places_of(name, contents))
 
 
 class _LabelledTable(TableBacked):

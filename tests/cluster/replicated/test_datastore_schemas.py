@@ -154,11 +154,11 @@ async def test_a_watch_follows_a_table_from_before_it_is_recorded(tmp_path):
         for node in (watcher, writer):
             await deploy(cluster, releases, node, source)
 
-        async with watcher.raft.watch(type(watcher.store).all_notes) as results:
-            assert await anext(results) == []
-            await cluster.transfer(writer)
-            await call(cluster.leader.raft, "note", "first")
-            assert await anext(results) == ["first"]
+        results = watcher.raft.watch(type(watcher.store).all_notes)
+        assert await anext(results) == []
+        await cluster.transfer(writer)
+        await call(writer.raft, "note", "first")
+        assert await asyncio.wait_for(anext(results), TIMEOUT) == ["first"]
 
 
 async def test_a_new_node_joins_a_migrated_cluster_with_a_later_release(tmp_path):
@@ -176,7 +176,8 @@ async def test_a_new_node_joins_a_migrated_cluster_with_a_later_release(tmp_path
         without_before = third.removeprefix(before).replace(", before=DeskV1", "")
         for number, source in enumerate([third, without_before]):
             config, seeds = quick_config(tmp_path / f"new-{number}"), list(cluster.addrs.values())
-            async with await Raft.join_cluster(
-                *free_addrs(1), load(source).Desk(), config, seeds=seeds, timeout=15
-            ) as raft:
+            raft = await Raft.join_cluster(*free_addrs(1), load(source).Desk(), config, seeds=seeds, timeout=TIMEOUT)
+            try:
                 assert len(await raft.read(users_of)) == 2
+            finally:
+                await raft.close()
