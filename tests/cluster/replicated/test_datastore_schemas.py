@@ -7,7 +7,7 @@ import pytest
 from raftify_ffi import Raft, RaftError, Refused
 from raftify_ffi.testing import quick_config
 from support.harness import LoopCluster, free_addrs, one_node
-from support.polling import TIMEOUT
+from support.polling import TIMEOUT, until
 from support.replicated.datastore_sources import load, with_printed_migration
 from support.running.cli_runner import raftify_cli
 
@@ -170,7 +170,9 @@ async def test_a_new_node_joins_a_migrated_cluster_with_a_later_release(tmp_path
         await call(cluster.leader.raft, "add", 1)
         for node in cluster.nodes:
             await deploy(cluster, releases, node, second)
+        migrated_after = cluster.leader.status.applied_index
         await cluster.leader.raft.set_version(2)
+        await until(lambda: cluster.leader.status.snapshot_index > migrated_after)
         await call(cluster.leader.raft, "add", 2)
 
         without_before = third.removeprefix(before).replace(", before=DeskV1", "")
