@@ -22,7 +22,6 @@ from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
 from ..definition.interface import ALARM_HANDLER
 from ..definition.signature import Signature, wrong_call
-from ..definition.transactions import transactions_of
 from ..machine.dispatch import Dispatcher
 from ..machine.verdicts import checked_growth
 from ..machine.view import MachineView
@@ -32,6 +31,7 @@ from ..timed import MAX_ALARMS_PER_COMMAND, Timed
 from .binding import ALARMS, Binding
 from .changes import CommandChanges, entry_too_large
 from .entries import AlarmFailure, CancelAlarm, Entry, PassTime, SetAlarm, encode_entry
+from .field_checks import datastore_transactions
 from .quota import BatchQuota
 from .undo import Savepoint, UndoLog
 
@@ -85,7 +85,7 @@ class BatchRun:
         self._state = machine.state
         self._moment: Moment = vars(machine.state)[RESERVED_ATTRIBUTE]
         self._layout = machine.interface.layout
-        self._transactions = transactions_of(self._layout)
+        self._transactions = datastore_transactions(type(machine.state).__name__, self._layout)
         self._row_limit = RowLimit(rows=math.inf, size=machine.work.plan.work)
         self._max_entry_bytes = machine.node_host.max_proposal_size
         self._quota = BatchQuota(machine, binding.contents.alarms, is_full=batch.full)

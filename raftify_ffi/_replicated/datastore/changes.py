@@ -178,7 +178,7 @@ class CommandChanges(Changes):
         return found
 
     def _encode_field(self, name: str, declared: RowType, previous: bytes) -> bytes:
-        return declared.encode(self.state.__dict__[name])
+        return declared.encode_change(self.state.__dict__[name], previous)
 
 
 @functools.lru_cache(maxsize=256)

@@ -54,7 +54,10 @@ class _OlderWrites(TableWrites):
 
         for key, (value, unchanged, size) in self.held.items():
             origin = self.origins[key]
-            data = self.encode_held(key, value, unchanged)
+            try:
+                data = self.declared.encode(value)
+            except TypeError:
+                data = self.declared.encode_invalid(value, unchanged)
             if data != unchanged or not self._unknown.has_same_objects(origin, self.declared, value):
                 self.put(key, self._unknown.before_write(origin, self.declared, data, value))
                 self.held[key] = value, data, size
@@ -62,6 +65,11 @@ class _OlderWrites(TableWrites):
     def _check_conversions(self) -> None:
         for key, (value, _, _) in self.held.items() if self._unknown.has_needed_values else ():
             self._unknown.check_conversion(_RowName(self.table, key), value)
+
+    def release_objects(self) -> None:
+        """The undo log keeps this until the end of the batch."""
+        self.origins.clear()
+        del self._unknown
 
     def move_rows_to(self, copy: _TableChanges) -> None:
         super().move_rows_to(copy)
@@ -144,7 +152,7 @@ class OlderChanges(CommandChanges):
     def release_rows(self) -> None:
         super().release_rows()
         for writes in self._tables.values():
-            writes.origins.clear()
+            writes.release_objects()
 
     # ---- other fields ------------------------------------------------------------------------------------------------
 
@@ -159,7 +167,8 @@ class OlderChanges(CommandChanges):
             origin = Origin(declared.where)
             self._unknown.check_overwrite(origin.name, declared, previous)
 
-        data = self._unknown.before_write(origin, declared, declared.encode(attributes[name]), attributes[name])
+        data = super()._encode_field(name, declared, previous)
+        data = self._unknown.before_write(origin, declared, data, attributes[name])
         if declared.has_unknown_fields:  # the later commands of the batch must report their reads too
             attributes[name] = EncodedValue(declared, data)
         return data

@@ -14,7 +14,7 @@ import msgspec
 
 from ..._errors import UNKNOWN_VALUE, Refused
 from ..codec.any_as_json import with_any_as_json
-from ..codec.compare import loss
+from ..codec.compare import difference, loss
 from ..codec.complete import CompletenessCheck
 from ..codec.rows import encode_with_zones, unconstrained_decoder
 from ..codec.values import Codec
@@ -123,6 +123,10 @@ class RowType(TableType):
                 raise
             return data
 
+    def encode_invalid(self, value: Any, unchanged: bytes) -> bytes:
+        """For a held row that `encode` has rejected. Returns `unchanged` if the command has only read it."""
+        return self.encode_change(value, unchanged) if difference(value, self.decode(unchanged)) else unchanged
+
     def _encode_with_violations(self, value: Any, previous: bytes) -> bytes | None:
         info = self.row.info
         allowed = set(violations(info, self.decode(previous)))
@@ -137,6 +141,13 @@ class RowType(TableType):
             return self.stored_type.to_stored(encode_with_zones(decoded, self.row))
         except _CODEC_ERRORS:
             return None
+
+    def restores_exactly(self, value: Any) -> bool:
+        """Whether a value decodes to an identical one, apart from constraints."""
+        try:
+            return not difference(value, self._decode_unconstrained(encode_with_zones(value, self.row)))
+        except _CODEC_ERRORS:
+            return False
 
     def has_own_fields(self, data: bytes) -> bool:
         """Whether every record in a row certainly has exactly the fields of this release. The check runs in C."""

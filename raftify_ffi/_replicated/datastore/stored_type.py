@@ -133,7 +133,7 @@ class StoredType:
         return record.write_stored(entries)
 
     def with_unknown(self, data: bytes, unknown: Iterator[Entries | None]) -> bytes:
-        """Adds fields to the records of a result of `to_stored`. `unknown` is in the order of `find_records`."""
+        """Replaces the unknown fields of each record in a stored value. `unknown` is in the order of `find_records`."""
         if not self.all_records:
             return data
 
@@ -143,6 +143,7 @@ class StoredType:
         if (record := self._record_of(data)) is None:
             return self._with_parts(data, convert)
         entries = record.read_stored(data)
+        record.take_unknown(entries)
         if (added := next(unknown)) is not None:
             entries.values.update(added.values)
             entries.unset.update(added.unset)

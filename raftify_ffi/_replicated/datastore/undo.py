@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ..._apply.faults import LocalFault
-from ..codec.compare import difference
 from ..table.changes import _TableChanges, restore_attributes
 from ..table.field import TableBackedMapping
 from .indexes.entries import size_with_indexes
@@ -48,24 +47,17 @@ class TableWrites(_TableChanges):
         self.written[key] = data
 
     def store_rows(self) -> None:
-        try:
-            super().store_rows()
-        except TypeError:  # a stored row may break a tighter constraint
-            for key, (value, unchanged, size) in self.held.items():
-                data = self.encode_held(key, value, unchanged)
-                if data != unchanged:
-                    self.held[key] = value, data, size
-                    self.put(key, data)
-
-    def encode_held(self, key: bytes, value: Any, unchanged: bytes) -> bytes:
-        """Returns `unchanged` unless the row has changed. Raises `TypeError` for a new value that is invalid."""
-        try:
-            return self.declared.encode(value)
-        except TypeError:
-            previous = self.declared.decode(unchanged)
-            if not difference(value, previous):
-                return unchanged
-        return self.declared.encode_change(value, unchanged)
+        declared = self.declared
+        if not declared.has_mutable_rows:
+            return
+        for key, (value, unchanged, size) in self.held.items():
+            try:
+                data = declared.encode(value)
+            except TypeError:
+                data = declared.encode_invalid(value, unchanged)
+            if data != unchanged:
+                self.held[key] = value, data, size
+                self.put(key, data)
 
     def changed_rows(self) -> dict[bytes, bytes | None]:
         """The table must not have been cleared."""

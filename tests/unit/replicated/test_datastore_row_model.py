@@ -342,7 +342,8 @@ class Command:
         self.state.rows[self.free] = self.state.rows.pop(self.key)
 
     def move_copy(self):
-        self.state.archive[self.free] = copied(self.state.rows.pop(self.key))
+        if len(self.state.rows) > 2:
+            self.state.archive[self.free] = copied(self.state.rows.pop(self.key))
 
     def swap(self):
         rows = self.state.rows
@@ -442,7 +443,7 @@ async def test_no_release_loses_alters_or_misplaces_a_value(seed):
             arguments = leader, rng.random(), next(serials)
             (outcome,) = deployment.run_batch(run_step(step, leader, *arguments))
             if isinstance(outcome, Refused):
-                assert "raftify.unknown_value" in outcome.text, step
+                assert "raftify.unknown_value" in outcome.text, (step, outcome.text)
                 assert step not in ALWAYS_WORK, (step, outcome.text)
                 assert has_unknown_values(records_in(model), leader), (step, outcome.text)
                 continue

@@ -611,6 +611,29 @@ def test_a_new_value_must_meet_the_constraints(frozen, changes):
         deployment.run(change(frozen, **changes))
 
 
+def test_a_field_that_breaks_a_tighter_constraint_can_be_changed():
+    def desk(name):
+        owner = record("Owner", ("name", name), ("visits", int), frozen=True)
+        return owner, release({"owner": owner | None}, {"owner": None})
+
+    (Loose, loose), (_, tight) = desk(str), desk(Annotated[str, Meta(max_length=3)])
+    deployment = rolled_back(tight, loose, lambda desk: setattr(desk, "owner", Loose("too long", 0)))
+
+    deployment.run(lambda desk: setattr(desk, "owner", replace(desk.owner, visits=1)))
+    with pytest.raises(ApplyError, match=r"Desk\.owner must be a valid"):
+        deployment.run(lambda desk: setattr(desk, "owner", replace(desk.owner, name="long")))
+    assert deployment.state.owner == Loose("too long", 1)
+
+
+def test_items_that_look_equal_keep_their_own_values_in_a_row_that_breaks_a_constraint():
+    Short = record("Item", ("sku", Annotated[str, Meta(max_length=3)]), frozen=True)
+    items = [NewItem("too long", "note"), NewItem("too long")]
+    deployment = rolled_back(users_of(list[Short]), users_of(list[NewItem]), put("a", items))
+
+    deployment.run(lambda desk: desk.users["a"].reverse())
+    assert deployment.state.users["a"] == items[::-1]
+
+
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 
 
