@@ -11,6 +11,11 @@
   `stored_schemas.py`: finds the schemas in a node's directory.
 - `merging.py`: compares a release with the schema. `compatibility.py`: what the release may do as a result. `retired.py`:
   the keyword `retired=`. `advice.py` and `migration_source.py`: the errors.
+- `stored_type.py`: converts a row between the schema and a release's types. `unknown_fields.py`: decides what happens to
+  the fields that a release does not declare. `older_changes.py` and `encoded_value.py`: tell it what a command reads and
+  writes. `unknown_value.py`: the errors.
+- `constraints.py`: the values that break a tighter constraint. `field_checks.py`: the check of an assigned field.
+  `encoders.py`: defaults that only a class holds, and enums with `_missing_`.
 - `versions.py`: the hashes of versions. `migration.py`: stores the result of a migration.
 - `binding.py`: lets the application's object read that state, and rejects writes outside of commands.
 - `machine.py`: the store that joins these parts.

@@ -92,6 +92,10 @@ class StoredType:
         self.classes = frozenset(record.cls for record in self.all_records)
         self.inner_classes = frozenset(record.cls for record in self.all_records[len(records) :])
 
+        # Without classes, it also sorts the fields of each record, so that equal values get equal bytes.
+        converts_records = any(info is None or record.has_optional_fields for record in self.all_records)
+        self._needs_conversion = converts_records or bool(self.all_unknown_values)
+
     def _add_container(self, own: Member, stored: Member) -> None:
         category = _MAP if own.kind == "dict" else _ARRAY
         infos = _part_infos(self._info, category) or [None] * len(own.items)
@@ -109,7 +113,7 @@ class StoredType:
 
     def to_own(self, data: bytes) -> bytes:
         """Returns a stored value with exactly this release's fields. Raises `Refused` for one that it lacks."""
-        if not (self.all_records or self.all_unknown_values):
+        if not self._needs_conversion:
             return data
         if self._unknown_values and data in self._unknown_values:
             raise unreadable_value(self._where, self._unknown_values[data])
