@@ -17,6 +17,7 @@ from ..codec.any_as_json import with_any_as_json
 from ..codec.compare import difference, loss
 from ..codec.complete import CompletenessCheck
 from ..codec.rows import encode_with_zones, unconstrained_decoder
+from ..codec.type_info import all_types, constraints
 from ..codec.values import Codec
 from ..context import RUNNING, outside_transaction, without_node
 from ..definition.layout import Layout
@@ -129,6 +130,8 @@ class RowType(TableType):
 
     def _encode_with_violations(self, value: Any, previous: bytes) -> bytes | None:
         info = self.row.info
+        if not any(map(constraints, all_types(info))):
+            return None
         allowed = set(violations(info, self.decode(previous)))
         if not allowed:
             return None
