@@ -1,4 +1,4 @@
-"""Finds the values in a decoded row that break a constraint, so that a change can keep those that the row already had."""
+"""Finds the constraint violations in a decoded row, so that a change can keep the existing ones."""
 
 from __future__ import annotations
 

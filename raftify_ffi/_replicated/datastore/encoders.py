@@ -1,4 +1,4 @@
-"""What a datastore's encoders do with the values that are not lossless, in addition to those of other classes.
+"""The encoders of a datastore's rows and results. They add steps only for values that are not lossless.
 
 msgspec decodes a dataclass without the attributes that an old row lacks, and lets the class supply their defaults. Its
 encoder omits those, so a reader with another class would see its own defaults instead.

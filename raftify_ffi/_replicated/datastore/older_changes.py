@@ -42,7 +42,7 @@ class _OlderWrites(TableWrites):
         self._unknown = unknown
         #: Whether its rows can contain a class with unknown fields.
         self.is_concerned = unknown.concerns(self.declared)
-        #: Those of the rows that have been held, and not deleted since.
+        #: By key, for each row that has been held and not deleted since.
         self.origins: dict[bytes, Origin] = {}
 
     def store_rows(self) -> None:

@@ -68,7 +68,7 @@ class StoredType:
         self._own, self._stored, self._info = own, stored, info
         self._unknown_values = _values_only_in(stored, own)
         self._records: dict[str, list[StoredRecord]] = {}
-        #: The types of a container's parts, which repeat. Those of a dict are its keys and values in turn.
+        #: The types of a container's parts, which repeat. A dict's parts are its keys and values in turn.
         self._parts: dict[str, list[StoredType]] = {}
         self._is_set = False
 
@@ -88,7 +88,7 @@ class StoredType:
         self.all_unknown_values: set[bytes] = set(self._unknown_values).union(
             *(one.all_unknown_values for one in inner)
         )
-        #: The classes of all those records, and of those that are not at this place itself.
+        #: The classes of all these records, and of the nested ones only.
         self.classes = frozenset(record.cls for record in self.all_records)
         self.inner_classes = frozenset(record.cls for record in self.all_records[len(records) :])
 
@@ -327,7 +327,7 @@ class StoredRecord:
     # ---- the fields that this release does not declare ---------------------------------------------------------------
 
     def fields_with_values(self, unknown: Entries) -> list[Field]:
-        """Returns those that do not have their recorded default."""
+        """Returns the unknown fields that do not have their recorded default."""
         return [self.unknown[name] for name, data in unknown.values.items() if not self._is_default(name, data)]
 
     def field_to_keep(self, unknown: Entries) -> str | None:

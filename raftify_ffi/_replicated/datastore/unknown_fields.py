@@ -59,7 +59,7 @@ class _Object(NamedTuple):
 
 
 class UnknownFields:
-    """`classes` are those that have unknown fields anywhere in the state."""
+    """`classes` lists each record class with unknown fields anywhere in the state."""
 
     def __init__(self, command: str, classes: frozenset[type]) -> None:
         self._command = command
@@ -143,7 +143,7 @@ class UnknownFields:
             raise self._error(needed, f"overwrites {name} without reading it", "read it first, or delete it first")
 
     def check_conversion(self, name: Any, value: Any, placed: frozenset[int] = frozenset()) -> None:
-        """A record could also be stored as another type, such as `Json`. `placed` has the ids of those that are not."""
+        """A record could also be stored as another type, such as `Json`. `placed` has the ids that are stored as records."""
         for cls, found in contents(value):
             for one in found if cls in self._types else ():
                 known = self._objects.get(id(one))
