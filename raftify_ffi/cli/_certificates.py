@@ -11,6 +11,7 @@ import ipaddress
 import os
 import re
 import shlex
+import warnings
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -113,10 +114,13 @@ def _read_pem(path: Path) -> bytes:
 def _read_certificates(path: Path) -> list[x509.Certificate]:
     """Returns the valid certificates in a file, of which there is at least one."""
     from cryptography import x509
+    from cryptography.utils import CryptographyDeprecationWarning
 
     found = []
     for section in _CERTIFICATE_PATTERN.findall(_read_pem(path)):
-        with suppress(ValueError, x509.InvalidVersion):
+        with suppress(ValueError, x509.InvalidVersion), warnings.catch_warnings():
+            # Common bundles have old roots whose serial number is 0.
+            warnings.simplefilter("ignore", CryptographyDeprecationWarning)
             found.append(x509.load_pem_x509_certificate(section))
     if not found:
         raise CliError(
@@ -131,6 +135,17 @@ def _belongs_to(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) 
     try:
         return certificate.public_key() == key.public_key()
     except (UnsupportedAlgorithm, ValueError):
+        return False
+
+
+def _is_ca(certificate: x509.Certificate) -> bool:
+    from cryptography import x509
+
+    try:
+        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    except x509.ExtensionNotFound:
+        return certificate.version == x509.Version.v1  # old roots have no extensions
+    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
         return False
 
 
@@ -174,10 +189,15 @@ class Authority:
         if not self._is_first_in_file or self._ca.issuer != self._ca.subject:
             return f"add its renewed certificate to that file, or {replace}"
         ca, key = (shlex.quote(str(self.directory / name)) for name in ("ca.pem", "ca-key.pem"))
-        return f"renew it with `openssl x509 -in {ca} -signkey {key} -days {CA_DAYS} >> {ca}`, or {replace}"
+        command = f"openssl x509 -in {ca} -signkey {key} -days {CA_DAYS} >> {ca}"
+        # openssl cannot read a file in which two certificates share a line.
+        if not _read_pem(self.directory / "ca.pem").endswith(b"\n"):
+            command = f"echo >> {ca} && {command}"
+        return f"renew it with `{command}`, or {replace}"
 
     def _key(self, name: str) -> tuple[ec.EllipticCurvePrivateKey, bool]:
         """Returns the key of that name, and whether it was made now."""
+        from cryptography.exceptions import UnsupportedAlgorithm
         from cryptography.hazmat.primitives import serialization
         from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -189,6 +209,10 @@ class Authority:
                 raise CliError(
                     f"{path}: cannot be read as an unencrypted private key in PEM format; restore the file, or remove "
                     "its passphrase with openssl pkey"
+                ) from error
+            except UnsupportedAlgorithm as error:
+                raise CliError(
+                    f"{path}: this type of key is not supported ({error}); use another directory, to create new keys"
                 ) from error
             if not isinstance(key, ec.EllipticCurvePrivateKey):
                 raise CliError(f"{path}: not an EC key; create the certificates with the tool that created this key")
@@ -205,8 +229,7 @@ class Authority:
         if not path.exists():
             return None
         chain = _read_certificates(path)
-        issuers = {certificate.issuer for certificate in chain}
-        return next((certificate for certificate in chain if certificate.subject not in issuers), chain[0])
+        return next((certificate for certificate in chain if not _is_ca(certificate)), chain[0])
 
     def _issue(
         self, name: str, hosts: Sequence[str], role: str | None, key: ec.EllipticCurvePrivateKey

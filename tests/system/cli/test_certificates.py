@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from raftify_ffi import RaftServiceClient, TlsConfig
 from support.harness import nodes_in_one_loop
 from support.infrastructure.chains import issue_ca
@@ -58,7 +60,7 @@ async def test_an_expired_ca_issues_nothing_until_the_command_in_the_error_renew
     need("openssl")
     made, expired = tmp_path / "ca", issue_ca("ours", days=(-400, -2))
     made.mkdir()
-    (made / "ca.pem").write_bytes(expired.pem)
+    (made / "ca.pem").write_bytes(expired.pem.rstrip())
     (made / "ca-key.pem").write_bytes(expired.key_pem)
     refused = tls_init(tmp_path, "node=127.0.0.1", output="table")
     assert refused.returncode == 1 and "the CA in ca/ca.pem expired on" in refused.stderr
@@ -67,6 +69,7 @@ async def test_an_expired_ca_issues_nothing_until_the_command_in_the_error_renew
     (command,) = re.findall("`(.*?)`", refused.stderr)
     assert run_command(["sh", "-c", command], tmp_path).returncode == 0
     assert json.loads(tls_init(tmp_path, "node=127.0.0.1").stdout)["warning"] is None
+    assert run_command(["openssl", "verify", "-CAfile", "ca.pem", "node.pem"], made).returncode == 0
 
     # The CA has kept its name and its key, so a machine that still has the old file accepts the new certificates.
     (made / "ca.pem").write_bytes(expired.pem)
@@ -76,3 +79,23 @@ async def test_an_expired_ca_issues_nothing_until_the_command_in_the_error_renew
     ):
         await client.propose(b"a=1", timeout=60)
     assert tls_init(tmp_path, "node=127.0.0.1").returncode == 0, "nothing needs to be issued"
+
+
+def test_an_old_root_with_the_serial_number_0_causes_no_warning(
+    tmp_path: Path, recwarn: pytest.WarningsRecorder
+) -> None:
+    need("openssl")
+    assert tls_init(tmp_path, "node=127.0.0.1").returncode == 0
+    add_root = "openssl req -x509 -newkey ed25519 -nodes -keyout old-key.pem -subj /CN=old -set_serial 0 >> ca/ca.pem"
+    assert run_command(["sh", "-c", add_root], tmp_path).returncode == 0
+    done = tls_init(tmp_path, "other=127.0.0.1")
+    assert (done.returncode, done.stderr) == (0, "")
+    assert not [warning for warning in recwarn if "serial number" in str(warning.message)]
+
+
+def test_a_key_of_an_unknown_curve_is_named(tmp_path: Path) -> None:
+    need("openssl")
+    make_key = "mkdir ca && openssl ecparam -name prime239v1 -genkey -noout -out ca/ca-key.pem"
+    assert run_command(["sh", "-c", make_key], tmp_path).returncode == 0
+    done = tls_init(tmp_path, "node=127.0.0.1", output="table")
+    assert done.returncode == 1 and "ca/ca-key.pem: " in done.stderr

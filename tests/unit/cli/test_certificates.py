@@ -157,3 +157,11 @@ def test_a_lifetime_that_the_ca_cuts_short_is_reported(tmp_path: Path) -> None:
     expected = f"expires on {ca.certificate.not_valid_after_utc:%Y-%m-%d}, so new certificates end then"
     assert expected in tls_init(tmp_path, "a=127.0.0.1", output="table").stdout
     assert expected in json.loads(tls_init(tmp_path, "b=127.0.0.1").stdout)["warning"]
+
+
+def test_an_unused_ca_in_the_file_of_a_node_is_not_taken_for_its_certificate(tmp_path: Path) -> None:
+    assert tls_init(tmp_path, "a=127.0.0.1").returncode == 0
+    own = tmp_path / "ca/a.pem"
+    own.write_bytes(issue_ca("retired", issue_ca("old root")).pem + own.read_bytes())
+    done = tls_init(tmp_path, "a=127.0.0.1")
+    assert done.returncode == 0, done.stderr
