@@ -290,7 +290,8 @@ class View:
     def _leader_out_of_reach(self) -> int | None:
         """Returns a leader that has not answered, but that a member hears from. Only a leader knows which voters are
         up, and by default it steps down without a majority."""
-        if any(status.is_leader for status in self.statuses):
+        newest = self.newest()
+        if newest is None or newest.is_leader:
             return None
         answering = {status.node_id for status in self.statuses}
         followed = (status.leader_id for status in self.statuses if _hears_leader(status))

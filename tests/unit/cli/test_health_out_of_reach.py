@@ -48,6 +48,13 @@ def test_voters_that_reject_a_connection_are_not_lost() -> None:
     assert "recover" not in everything(view)
 
 
+def test_a_deposed_leader_does_not_hide_its_successor() -> None:
+    through_2 = view_through_node_2(5, {"connected": True, "last_seen": 0.1})
+    deposed = status_of(3, role="leader", leader_id=3, term=1, voters=[1, 2, 3, 4, 5])
+    view = View({**through_2.answers, "n:3": deposed})
+    assert "nothing can be committed" not in everything(view) and "recover" not in everything(view)
+
+
 def test_a_member_that_is_cut_off_does_not_hide_a_leader_that_another_one_hears_from() -> None:
     through_2 = view_through_node_2(3, {"connected": True, "last_seen": 0.1})
     view = View({"n:3": status_of(3, role="candidate", leader_id=None), "n:2": through_2.answers["n:2"]})
