@@ -39,7 +39,7 @@ class Issued:
 
 
 def issue(
-    name: str,
+    name: str | x509.Name,
     issuer: Issued | None,
     *extensions: x509.ExtensionType,
     days: tuple[float, float] = (-400, 400),
@@ -47,7 +47,7 @@ def issue(
 ) -> Issued:
     """Without an issuer, the certificate is self-signed. `days` are the start and the end of its validity, from now."""
     key = key or ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)]) if isinstance(name, str) else name
     start, end = (datetime.now(timezone.utc) + timedelta(offset) for offset in days)
     builder = (
         x509.CertificateBuilder()
@@ -64,7 +64,7 @@ def issue(
 
 
 def issue_ca(
-    name: str,
+    name: str | x509.Name,
     issuer: Issued | None = None,
     *extensions: x509.ExtensionType,
     days: tuple[float, float] = (-4000, 4000),

@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cryptography import x509
 
 from raftify_ffi import Raft, RaftServiceClient, TlsConfig, TlsError
 from support.harness import free_addrs, nodes_in_one_loop, quick_config
@@ -19,6 +18,7 @@ from support.state_machines.stores import KeyValue
 
 SIGN = "openssl x509 -req -in new.csr -CA ca.pem -CAkey ca-key.pem -copy_extensions copyall -out cert.pem"
 NAMES = "-addext subjectAltName=IP:127.0.0.1,URI:raftify-role:node"
+CONVERTED = {"cert": "new.pem", "key": "new-key.pem", "ca": "new-ca.pem"}
 #: Answers the prompts for passwords, which openssl reads from the terminal.
 PASSWORDS = """
 openssl() { command openssl "$@" -passin pass:secret; }
@@ -58,6 +58,12 @@ async def refusal(directory: Path, tls: TlsConfig) -> str:
     with pytest.raises(TlsError) as caught:
         await Raft.build(1, free_addrs(1)[0], KeyValue(), quick_config(directory, tls=tls)).run()
     return str(caught.value)
+
+
+def subject_in(directory: Path) -> str:
+    done = run_command(["openssl", "x509", "-in", "cert.pem", "-noout", "-subject", "-nameopt", "utf8"], directory)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 def command_in(message: str) -> str:
@@ -110,11 +116,27 @@ async def test_a_key_without_its_public_key_does_not_fit_another_certificate(dir
     assert "is not the key of the certificate" in await refusal(directory, files_in(directory))
 
 
+CONSTRAIN = (
+    "openssl req -x509 -key ca-key.pem -subj /CN=root -addext 'nameConstraints=critical,permitted;DNS:a.example' "
+    "-out ca.pem"
+)
+WITH_TYPES = f"-config types {NAMES} -addext extendedKeyUsage=serverAuth"
+
+
+def string_types(mask: str) -> str:
+    """With the mask `default`, openssl writes the subject in Latin-1, and with `pkix` in UTF-16."""
+    return f"printf '[req]\\nstring_mask={mask}\\ndistinguished_name=name\\n[name]\\n' > types"
+
+
 @pytest.mark.parametrize(
     ("commands", "reason"),
     [
         (f"{request(NAMES.replace('IP:', 'DNS:'))} && {SIGN}", "lists 127.0.0.1 as a DNS name"),
         (f"{request(NAMES.replace('IP:127.0.0.1', 'DNS:a.example'))} && {SIGN}", "lacks IP:127.0.0.1"),
+        (f"{CONSTRAIN} && {request(f'{NAMES},DNS:127.0.0.1')} && {SIGN}", '"O=Ann\'s / Köln, CN=node" has DNS:127'),
+        (f"{CONSTRAIN} && {request(f'{NAMES},DNS:a.example:7001')} && {SIGN}", "has DNS:a.example:7001"),
+        (f"{string_types('default')} && {request(WITH_TYPES)} && {SIGN}", '"O=Ann\'s / Köln, CN=node"'),
+        (f"{string_types('pkix')} && {request(WITH_TYPES)} && {SIGN}", '"O=Ann\'s / Köln, CN=node"'),
         (f"{request(f'{NAMES} -addext extendedKeyUsage=serverAuth')} && {SIGN}", "lacks clientAuth"),
         (f"{request(f'{NAMES} -addext 1.2.3.4=critical,ASN1:NULL')} && {SIGN}", "critical extension: 1.2.3.4"),
         (f"{request()} && {SIGN} -sha512", "is signed with ecdsa-with-SHA512, and its issuer's key is EC P-256"),
@@ -130,16 +152,21 @@ async def test_the_request_in_an_error_cures_it_and_keeps_the_subject_and_the_ro
     directory: Path, commands: str, reason: str
 ) -> None:
     shell(directory, commands)
-    subject = x509.load_pem_x509_certificate((directory / "cert.pem").read_bytes()).subject
+    subject = subject_in(directory)
     message = await refusal(directory, files_in(directory))
     assert reason in message
 
     shell(directory, f"{command_in(message)} && {SIGN} && if [ -e new-key.pem ]; then mv new-key.pem key.pem; fi")
-    assert x509.load_pem_x509_certificate((directory / "cert.pem").read_bytes()).subject == subject
+    assert subject_in(directory) == subject
     await assert_works(directory, replace(files_in(directory), require_role=True))
 
 
 PKCS7 = "openssl crl2pkcs7 -nocrl -certfile ca.pem -certfile cert.pem -out store"
+PKCS7_IN_BER = (
+    "openssl smime -sign -stream -nodetach -in ca.pem -signer cert.pem -inkey key.pem -outform DER -out store"
+)
+AS_MICROSOFT_LABELS_IT = "sed s/PKCS7/CERTIFICATE/ store > labelled && mv labelled store"
+OTHER_CA = "openssl req -x509 -key key.pem -subj /CN=other | openssl x509"
 TRUSTSTORE = "keytool -importcert -noprompt -file ca.pem -keystore store -storepass secret"
 JKS = (
     f"{EXPORT}.p12 && keytool -importkeystore -srckeystore store.p12 -srcstorepass secret -destkeystore store "
@@ -152,7 +179,11 @@ JKS = (
     [
         ("ca", "openssl x509 -in ca.pem -outform DER -out store", "a certificate in DER format"),
         ("ca", "openssl x509 -in ca.pem -trustout -out store", "trust settings"),
+        ("ca", f"{OTHER_CA} -trustout > store && openssl x509 -in ca.pem -trustout >> store", "trust settings"),
         ("cert", PKCS7, "PKCS#7"),
+        ("cert", f"{PKCS7} && {AS_MICROSOFT_LABELS_IT}", "PKCS#7"),
+        ("ca", f"{PKCS7} && {AS_MICROSOFT_LABELS_IT}", "PKCS#7"),
+        ("cert", PKCS7_IN_BER, "PKCS#7"),
         ("cert", f"{PKCS7} -outform DER", "PKCS#7"),
         ("cert", EXPORT, "PKCS#12"),
         ("key", EXPORT, "PKCS#12"),
@@ -161,6 +192,7 @@ JKS = (
         ("key", "openssl pkey -in key.pem -aes128 -passout pass:secret -out store", "the key is encrypted"),
         pytest.param("ca", TRUSTSTORE, "PKCS#12", marks=pytest.mark.deep),
         pytest.param("key", JKS, "Java keystore", marks=pytest.mark.deep),
+        pytest.param("cert", JKS.replace("JKS", "JCEKS"), "Java keystore", marks=pytest.mark.deep),
     ],
     ids=lambda value: "" if "openssl" in value else value,
 )
@@ -173,8 +205,28 @@ async def test_the_conversion_in_an_error_cures_it(directory: Path, setting: str
 
     has_password = "secret" in commands
     shell(directory, (PASSWORDS if has_password else "") + command_in(message))
-    converted = directory / ("new-key.pem" if setting == "key" else "new.pem")
+    converted = directory / CONVERTED[setting]
     await assert_works(directory, replace(files_in(directory), **{setting: converted}))
+
+
+async def test_the_conversions_of_one_keystore_do_not_overwrite_each_other(directory: Path) -> None:
+    shell(directory, EXPORT)
+    tls = TlsConfig(*[directory / "store"] * 3)
+    for setting in ("cert", "key", "ca"):
+        command = command_in(await refusal(directory, tls))
+        shell(directory, PASSWORDS + command)
+        tls = replace(tls, **{setting: directory / command.split()[-1]})
+    await assert_works(directory, tls)
+
+
+@pytest.mark.parametrize("entry", ["DNS:*.a.example", "IP:127.0.0.0/255.0.255.0"])
+async def test_a_malformed_name_constraint_is_blamed_on_its_ca(directory: Path, entry: str) -> None:
+    constrain = CONSTRAIN.replace("DNS:a.example", entry)
+    shell(directory, f"{constrain} && {request(f'{NAMES},DNS:b.a.example')} && {SIGN}")
+    message = await refusal(directory, files_in(directory))
+    assert (
+        f'malformed name constraint: the nameConstraints of "CN=root" (certificate 1 of tls_ca) have {entry}' in message
+    )
 
 
 async def test_a_weak_key_of_the_ca_is_not_called_a_wrong_signature(directory: Path) -> None:

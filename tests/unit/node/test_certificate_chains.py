@@ -135,6 +135,9 @@ async def test_an_unsupported_name_constraint_differs_from_a_violated_one(
         ("127.0.0.1", "lists 127.0.0.1 as a DNS name, which never matches an IP address"),
         ("127.0.0.1:7001", "not valid host names (DNS:127.0.0.1:7001)"),
         ("a.example", "is valid for a.example, not 127.0.0.1"),
+        ("a.example.", "not valid host names (DNS:a.example.)"),
+        ("*.example", "not valid host names (DNS:*.example)"),
+        ("*.a.example", "is valid for *.a.example, not 127.0.0.1"),
     ],
 )
 async def test_only_names_that_can_match_are_called_valid(tmp_path: Path, name: str, expected: str) -> None:
@@ -146,6 +149,62 @@ async def test_only_names_that_can_match_are_called_valid(tmp_path: Path, name: 
 async def test_the_key_of_a_ca_in_the_chain_is_not_taken_for_that_of_the_node(tmp_path: Path) -> None:
     message = await refusal(tmp_path, save(tmp_path, ISSUER, [NODE, ISSUER], [ROOT]))
     assert 'is the key of the CA "CN=issuer"' in message
+
+
+async def test_a_position_is_that_in_the_file_although_the_chain_is_reordered(tmp_path: Path) -> None:
+    message = await refusal(tmp_path, save(tmp_path, NODE, [issuer_with(days=EXPIRED), ROOT, NODE], [ROOT]))
+    assert 'the notAfter of "CN=issuer" (certificate 1 of the chain)' in message
+
+
+async def test_a_leaf_that_is_a_ca_is_not_blamed_on_the_key_in_a_reversed_chain(tmp_path: Path) -> None:
+    node = issue_ca("node", ISSUER, LOOPBACK)
+    message = await refusal(tmp_path, save(tmp_path, node, [ISSUER, node], [ROOT]))
+    assert 'is a CA certificate: the basicConstraints of "CN=node"' in message
+
+
+async def test_a_damaged_leaf_is_not_blamed_on_the_key_in_a_reversed_chain(tmp_path: Path) -> None:
+    tls = save(tmp_path, NODE, [ISSUER], [ROOT])
+    lines = NODE.pem.splitlines(keepends=True)
+    Path(tls.cert).write_bytes(b"".join([ISSUER.pem, *lines[:2], *lines[3:]]))
+    assert "cert.pem: certificate 2 is not a valid X.509 certificate" in await refusal(tmp_path, tls)
+
+
+async def test_a_renewed_certificate_after_the_expired_one_is_pointed_out(tmp_path: Path) -> None:
+    expired = issue("node", ISSUER, LOOPBACK, days=EXPIRED, key=NODE.key)
+    message = await refusal(tmp_path, save(tmp_path, NODE, [expired, ISSUER, NODE], [ROOT]))
+    assert "remove it from its file, so that certificate 3 is used" in message and "openssl req" not in message
+
+
+async def test_long_names_that_differ_at_the_end_are_told_apart(tmp_path: Path) -> None:
+    def corporate_ca(number: int) -> Issued:
+        units = ",".join(f"OU={letter * 60}" for letter in "abc")
+        return issue_ca(x509.Name.from_rfc4514_string(f"CN=Issuing CA {number},{units}"))
+
+    node = issue("node", corporate_ca(1), LOOPBACK)
+    message = await refusal(tmp_path, save(tmp_path, node, [node], [corporate_ca(2)]))
+    assert 'CN=Issuing CA 1"; add its CA to that file' in message
+
+
+@pytest.mark.parametrize("case", ["expired", "usage"])
+async def test_a_client_need_not_trust_its_own_ca_to_name_the_fault(tmp_path: Path, case: str) -> None:
+    intermediates, expected = INTERMEDIATE_FAULTS[case]
+    of_nodes = issue_ca("nodes")
+    own = issue("node", of_nodes, LOOPBACK)
+    async with nodes_in_one_loop(tmp_path, 1, KeyValue, tls=save(tmp_path, own, [own], [of_nodes, ROOT])) as (node,):
+        with pytest.raises(TlsError) as caught:
+            await write(node.addr, save(tmp_path / "client", NODE, [NODE, *intermediates], [of_nodes]))
+    assert expected in str(caught.value)
+
+
+async def test_a_client_is_not_told_to_renew_because_the_node_lacks_its_ca(tmp_path: Path) -> None:
+    retired = issue_ca("retired")
+    own = issue("node", retired, LOOPBACK)
+    cross_signed = issue_ca("root", retired, days=EXPIRED, key=ROOT.key)
+    async with nodes_in_one_loop(tmp_path, 1, KeyValue, tls=save(tmp_path, own, [own], [retired])) as (node,):
+        with pytest.raises(TlsError) as caught:
+            await write(node.addr, save(tmp_path / "client", NODE, [NODE, ISSUER, cross_signed], [retired, ROOT]))
+    assert 'the notAfter of "CN=root" (certificate 3 of the chain)' in str(caught.value)
+    assert "add your CA to the other side's tls_ca" in str(caught.value)
 
 
 async def test_a_chain_works_in_any_order_with_its_root_and_with_duplicates(tmp_path: Path) -> None:
@@ -173,6 +232,18 @@ async def test_the_expiry_is_that_of_the_valid_path_that_lasts_longest(
     tmp_path: Path, others: list[Issued], first_to_expire: Issued
 ) -> None:
     async with nodes_in_one_loop(tmp_path, 1, KeyValue, tls=save(tmp_path, NODE, [NODE, *others], [ROOT])) as (node,):
+        assert await until(lambda: node.status.certificate_expires) == first_to_expire.expires
+
+
+@pytest.mark.parametrize(
+    ("issuer", "first_to_expire"), [(SOON, SOON), (issuer_with(days=EXPIRED), NODE)], ids=["soon", "expired"]
+)
+async def test_an_intermediate_that_is_also_trusted_counts_while_it_leads_to_a_root(
+    tmp_path: Path, issuer: Issued, first_to_expire: Issued
+) -> None:
+    """Clients that trust only the root need it."""
+    tls = save(tmp_path, NODE, [NODE, issuer], [issuer, ROOT])
+    async with nodes_in_one_loop(tmp_path, 1, KeyValue, tls=tls) as (node,):
         assert await until(lambda: node.status.certificate_expires) == first_to_expire.expires
 
 

@@ -4,7 +4,8 @@
 //! module picks the path that was meant, verifies it alone, and looks for the certificate on it that has the error. It
 //! runs only after a rejection, and never decides one.
 
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::AlertDescription;
 use webpki::{EndEntityCert, Error};
 use x509_parser::oid_registry::{
     OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_CRL_DISTRIBUTION_POINTS, OID_X509_EXT_EXTENDED_KEY_USAGE,
@@ -12,23 +13,23 @@ use x509_parser::oid_registry::{
 };
 use x509_parser::time::ASN1Time;
 
-use super::certificate::{quoted, Certificate};
+use super::certificate::{Certificate, Chain};
 use super::fault::{listed, Cure, Fault};
 use super::key_type::{oid_name, SUPPORTED_KEYS};
 use super::names::{constraint_fault, host_fault};
+use super::subject::{has_lookalike, quoted};
 use super::trust::{paths, Purpose, Trust};
 
 /// Returns the fault of a chain whose first certificate is presented for `purpose`, if it finds one.
-pub fn diagnose(trust: &Trust, file: &[CertificateDer<'_>], purpose: Purpose<'_>, now: UnixTime) -> Option<Fault> {
-    let chain = Certificate::parse_all(file);
-    let Some(leaf) = chain.first().filter(|leaf| leaf.number == 1) else { return Some(Fault::malformed()) };
+pub fn diagnose(trust: &Trust, chain: &Chain<'_>, purpose: Purpose<'_>, now: UnixTime) -> Option<Fault> {
+    let Some(leaf) = chain.leaf() else { return Some(Fault::malformed()) };
     let alone = Attempt { trust, path: &[leaf], ca: None, purpose, now };
     match alone.verify() {
         Ok(()) | Err(Error::UnknownIssuer) => {}
-        Err(error) => return Some(alone.explain(&error)),
+        Err(error) => return Some(with_replacement(alone.explain(&error), alone, chain)),
     }
 
-    let (paths, cas) = (paths(&chain), Certificate::parse_all(&trust.cas));
+    let (paths, cas) = (paths(&chain.certificates), Certificate::parse_all(&trust.cas));
     let mut attempts = Vec::new();
     for path in &paths {
         let issuers = cas.iter().filter(|ca| path.last().is_some_and(|last| last.names_as_issuer(ca)));
@@ -43,43 +44,71 @@ pub fn diagnose(trust: &Trust, file: &[CertificateDer<'_>], purpose: Purpose<'_>
 
     match signed.first().copied().or(attempts.first()) {
         Some(attempt) => attempt.verify().err().map(|error| attempt.explain(&error)),
-        None => Some(missing_issuer(paths.last()?.last()?, &chain, &cas, file.len())),
+        None => Some(missing_issuer(paths.last()?.last()?, chain, &cas)),
     }
 }
 
-/// Explains why no path reaches a CA. `top` is the last certificate of the longest path.
-fn missing_issuer(top: &Certificate<'_>, chain: &[Certificate<'_>], cas: &[Certificate<'_>], total: usize) -> Fault {
-    let fault = |field: String, advice: &str| {
-        Fault::new(Cure::Elsewhere, format_args!("is not signed by a CA in tls_ca: {field}"), advice)
+/// Returns the fault for which the other side has sent `alert`, although this side's CAs do not show it. The other
+/// side's CAs are unknown, so any path may be the one that it has tried.
+pub fn diagnose_alert(
+    alert: AlertDescription,
+    chain: &Chain<'_>,
+    purpose: Purpose<'_>,
+    now: UnixTime,
+) -> Option<Fault> {
+    let fault = paths(&chain.certificates).iter().find_map(|path| {
+        let fault = match alert {
+            AlertDescription::CertificateExpired => validity_fault(path.last()?, now),
+            AlertDescription::UnsupportedCertificate => usage_fault(path.last()?, purpose),
+            _ => None,
+        };
+        Some(at_depth(path.len() - 1, fault?))
+    })?;
+    let advice = format!("{}, or if it should not be needed, add your CA to the other side's tls_ca", fault.advice);
+    Some(Fault { advice, ..fault })
+}
+
+/// A renewed certificate may have been added to the file after the old one, which is then still the leaf.
+fn with_replacement(fault: Fault, leaf: Attempt<'_>, chain: &Chain<'_>) -> Fault {
+    let key = chain.leaf().map(|leaf| leaf.fields.public_key().raw);
+    let mut same_key = chain.certificates.iter().filter(|other| Some(other.fields.public_key().raw) == key);
+    let is_sound = |other: &&Certificate<'_>| {
+        matches!(leaf.trust.verify_path(&[other], None, leaf.purpose, leaf.now), Err(Error::UnknownIssuer))
     };
-    if let Some(number) = (1..=total).find(|number| chain.iter().all(|one| one.number != *number)) {
+    let Some(other) = same_key.find(is_sound) else { return fault };
+    let advice = format!(
+        "remove it from its file, so that certificate {} is used, which has the same key but not this fault",
+        other.number
+    );
+    Fault::new(Cure::Elsewhere, fault.problem, advice)
+}
+
+/// Explains why no path reaches a CA. `top` is the last certificate of the longest path.
+fn missing_issuer(top: &Certificate<'_>, chain: &Chain<'_>, cas: &[Certificate<'_>]) -> Fault {
+    let fault = |field: String, advice: &str| {
+        Fault::new(Cure::Trust, format_args!("is not signed by a CA in tls_ca: {field}"), advice)
+    };
+    if let Some(number) = chain.malformed {
         return fault(format!("certificate {number} of its chain is not valid X.509"), "copy that one again");
     }
     if top.names_as_issuer(top) {
-        let field = format!("its chain ends with {}, which is self-signed", name_in_chain(top));
+        let field = format!("its chain ends with {}, which is self-signed", top.name_in_chain());
         return fault(field, "add that certificate to tls_ca if you trust it, or else use one from a CA in that file");
     }
 
-    let issuer = quoted(top.fields.issuer());
-    let field = format!("the issuer of {} is {issuer}", name_in_chain(top));
-    let looks_the_same = |other: &Certificate<'_>| other.name().eq_ignore_ascii_case(&issuer);
-    if cas.iter().chain(chain).any(|other| looks_the_same(other) && !top.names_as_issuer(other)) {
+    let issuer = top.fields.issuer();
+    let field = format!("the issuer of {} is {}", top.name_in_chain(), quoted(issuer));
+    let others = cas.iter().chain(&chain.certificates).filter(|other| !top.names_as_issuer(other));
+    if has_lookalike(issuer, others.map(|other| other.fields.subject())) {
         let field = format!("{field}, but that CA's own subject differs in case or encoding");
         return fault(field, "use the CA certificate with which it was issued, or issue it again");
     }
     fault(field, "add its CA to that file, and any intermediates to the certificate's file")
 }
 
-fn name_in_chain(certificate: &Certificate<'_>) -> String {
-    match certificate.number {
-        1 => certificate.name(),
-        number => format!("{} (certificate {number} of the chain)", certificate.name()),
-    }
-}
-
 /// Returns the fault of a certificate that rustls cannot parse.
 pub fn parse_fault(certificate: &Certificate<'_>) -> Option<Fault> {
-    let name = name_in_chain(certificate);
+    let name = certificate.name_in_chain();
     Some(match EndEntityCert::try_from(certificate.der).err()? {
         Error::UnsupportedCertVersion => Fault::new(
             Cure::Reissue,
@@ -127,7 +156,10 @@ impl<'a> Attempt<'a> {
 
     fn explain(&self, error: &Error) -> Fault {
         let fault = match error {
-            Error::NameConstraintViolation => self.constraint_fault(),
+            Error::NameConstraintViolation
+            | Error::MalformedDnsIdentifier
+            | Error::MalformedNameConstraint
+            | Error::InvalidNetworkMaskConstraint => self.constraint_fault(error),
             Error::InvalidSignatureForPublicKey
             | Error::UnsupportedSignatureAlgorithmContext(_)
             | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => self.signature_fault(error),
@@ -139,7 +171,7 @@ impl<'a> Attempt<'a> {
     /// Returns the issuer of the certificate at `depth`, and its name for a message.
     fn issuer(&self, depth: usize) -> Option<(&'a Certificate<'a>, String)> {
         match self.path.get(depth + 1) {
-            Some(issuer) => Some((issuer, name_in_chain(issuer))),
+            Some(issuer) => Some((issuer, issuer.name_in_chain())),
             None => self.ca.map(|ca| (ca, format!("{} (certificate {} of tls_ca)", ca.name(), ca.number))),
         }
     }
@@ -156,7 +188,7 @@ impl<'a> Attempt<'a> {
     fn signature_fault(&self, error: &Error) -> Option<Fault> {
         let depth = self.unsigned_link()?;
         let (signed, (issuer, issuer_name)) = (self.path.get(depth)?, self.issuer(depth)?);
-        let (name, key) = (name_in_chain(signed), issuer.key_type());
+        let (name, key) = (signed.name_in_chain(), issuer.key_type());
 
         if !key.can_verify() {
             let problem = format!("has a CA with an unsupported key: the public key of {issuer_name} is {key}");
@@ -192,11 +224,11 @@ impl<'a> Attempt<'a> {
     }
 
     /// Finds the lowest issuer that rejects the names below it, by trusting each one in turn.
-    fn constraint_fault(&self) -> Option<Fault> {
+    fn constraint_fault(&self, error: &Error) -> Option<Fault> {
         (0..self.path.len()).find_map(|depth| {
             let (below, (issuer, name)) = (self.path.get(..=depth)?, self.issuer(depth)?);
             let result = Attempt { path: below, ca: Some(issuer), ..*self }.verify();
-            matches!(result, Err(Error::NameConstraintViolation)).then(|| constraint_fault(issuer, &name, below))?
+            (result.as_ref() == Err(error)).then(|| constraint_fault(error, issuer, &name, below))?
         })
     }
 
@@ -225,7 +257,7 @@ fn at_depth(depth: usize, fault: Fault) -> Fault {
 }
 
 fn validity_fault(certificate: &Certificate<'_>, now: UnixTime) -> Option<Fault> {
-    let (name, validity) = (name_in_chain(certificate), certificate.fields.validity());
+    let (name, validity) = (certificate.name_in_chain(), certificate.fields.validity());
     let now = i64::try_from(now.as_secs()).ok()?;
     if validity.not_after.timestamp() < now.max(validity.not_before.timestamp()) {
         let time = utc(validity.not_after);
@@ -245,13 +277,18 @@ fn utc(time: ASN1Time) -> String {
     format!("{} {:02}:{:02}:{:02} UTC", time.date(), time.hour(), time.minute(), time.second())
 }
 
+/// Returns the fault of a node or client whose certificate, called `name`, is that of a CA.
+pub fn ca_as_leaf(name: &str) -> Fault {
+    let problem = format!("is a CA certificate: the basicConstraints of {name} have CA:TRUE");
+    Fault::new(Cure::Elsewhere, problem, "use one that a CA has issued with CA:FALSE, and its key")
+}
+
 fn basic_constraints_fault(certificate: &Certificate<'_>, depth: usize) -> Option<Fault> {
-    let field = format!("the basicConstraints of {}", name_in_chain(certificate));
     let Some(intermediates_below) = depth.checked_sub(1) else {
-        let problem = format!("is a CA certificate: {field} have CA:TRUE");
-        let advice = "use one that a CA has issued with CA:FALSE, and its key";
-        return certificate.is_ca().then(|| Fault::new(Cure::Elsewhere, problem, advice));
+        return certificate.is_ca().then(|| ca_as_leaf(&certificate.name()));
     };
+
+    let field = format!("the basicConstraints of {}", certificate.name_in_chain());
     if !certificate.is_ca() {
         return Some(Fault::new(
             Cure::Reissue,
@@ -275,7 +312,7 @@ fn usage_fault(certificate: &Certificate<'_>, purpose: Purpose<'_>) -> Option<Fa
         Purpose::Client => (usages.client_auth, "clientAuth"),
     };
     (!is_allowed).then(|| {
-        let name = name_in_chain(certificate);
+        let name = certificate.name_in_chain();
         let problem = format!("has the wrong extended key usage: the extendedKeyUsage of {name} lacks {usage}");
         Fault::new(
             Cure::Reissue,

@@ -21,6 +21,8 @@ pub enum Cure {
     Reissue,
     /// A new key, and a certificate for it.
     NewKey,
+    /// Another CA in `tls_ca`, or an intermediate that leads to one.
+    Trust,
     /// A change to the CA, the chain or the settings.
     Elsewhere,
 }

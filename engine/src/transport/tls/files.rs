@@ -14,9 +14,9 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 
-use super::certificate::Certificate;
+use super::certificate::{Certificate, Chain};
 use super::commands::{self, Content};
-use super::diagnosis::parse_fault;
+use super::diagnosis::{ca_as_leaf, parse_fault};
 use super::fault::{Cure, Fault};
 use super::identity::Identity;
 use super::key::Key;
@@ -87,12 +87,13 @@ pub fn load(files: &TlsFiles, host: Option<&ServerName<'static>>) -> Result<Load
     let chain = certificates("tls_cert", &files.cert, Content::Chain)?;
     let key = key(&files.key)?;
     let verifier = Arc::new(verifier(&files.ca, &provider)?);
-    let certified = key.certified(&chain).ok_or_else(|| mismatch(files, &key, &chain, host))?;
+    let (certified, leaf_number) = key.certified(&chain).ok_or_else(|| mismatch(files, &key, &chain, host))?;
 
     let own = Arc::new(OwnChain {
         cert_path: files.cert.clone(),
         key_path: files.key.clone(),
         chain: certified.cert.clone(),
+        leaf_number,
         host: host.cloned(),
         verifier: Arc::clone(&verifier),
         loaded_at: UnixTime::now(),
@@ -139,11 +140,18 @@ fn verifier(path: &Path, provider: &Arc<CryptoProvider>) -> Result<Verifier> {
 fn mismatch(files: &TlsFiles, key: &Key, chain: &[CertificateDer<'static>], host: Option<&ServerName<'_>>) -> Error {
     let of_key = |why: String| of_file("tls_key", &files.key, why);
     let of_cert = |why: String| of_file("tls_cert", &files.cert, why);
-    let parsed = Certificate::parse_all(chain);
-    let leaf = parsed.iter().find(|one| !one.is_ca());
-    let Some(leaf) = leaf.or(parsed.first().filter(|first| first.number == 1)) else {
-        return of_cert(Fault::malformed().to_string());
+    let parsed = Chain::parse(chain, 1);
+    let owner = chain.iter().find(|one| key.signer_for(one).is_some()).and_then(Certificate::parse);
+    let leaf = match (parsed.certificates.iter().find(|one| !one.is_ca()), parsed.malformed, parsed.leaf()) {
+        (Some(leaf), ..) | (None, None, Some(leaf)) => leaf,
+        (None, Some(number), _) if chain.len() > 1 => {
+            return of_cert(format!("certificate {number} {}", Fault::malformed()));
+        }
+        _ => return of_cert(Fault::malformed().to_string()),
     };
+    if let Some(ca) = owner.as_ref().filter(|_| leaf.is_ca()) {
+        return of_cert(ca_as_leaf(&ca.name()).to_string());
+    }
     let explained = |fault: Fault| with_command(&fault, Some(leaf), &files.key, host);
 
     if !key.is_usable() {
@@ -163,7 +171,6 @@ fn mismatch(files: &TlsFiles, key: &Key, chain: &[CertificateDer<'static>], host
     }
 
     let (file, name) = (files.cert.display(), leaf.name());
-    let owner = chain.iter().find(|one| key.signer_for(one).is_some()).and_then(Certificate::parse);
     of_key(match owner {
         Some(ca) => format!("is the key of the CA {} in {file}; use the key of {name}", ca.name()),
         None => format!("is not the key of the certificate in {file} ({name}); use a matching key and certificate"),
@@ -175,8 +182,8 @@ fn mismatch(files: &TlsFiles, key: &Key, chain: &[CertificateDer<'static>], host
 fn check_own(files: &TlsFiles, own: &OwnChain, host: &ServerName<'_>) -> Result<()> {
     let sides = [(Purpose::Server(host), "that they connect to"), (Purpose::Client, "that connects to them")];
     for (purpose, side) in sides {
-        own.verify(purpose, own.loaded_at).map_err(|rejection| {
-            let why = format!("the other members would reject it from a node {side}: it {}", rejection.explanation);
+        own.verify(purpose, own.loaded_at).map_err(|explanation| {
+            let why = format!("the other members would reject it from a node {side}: it {explanation}");
             of_file("tls_cert", &files.cert, why)
         })?;
     }
@@ -216,6 +223,11 @@ fn certificates(field: &str, path: &Path, wanted: Content) -> Result<Vec<Certifi
     let all: Vec<_> = CertificateDer::pem_slice_iter(&pem::normalized(&bytes))
         .collect::<Result<_, _>>()
         .map_err(|e| of_file(field, path, pem::damage(&e)))?;
+    // The web pages of Microsoft's CA label a bundle as a certificate.
+    if matches!(all.as_slice(), [only] if commands::is_pkcs7(only)) {
+        let advice = commands::pkcs7_conversion(path, wanted);
+        return Err(of_file(field, path, format_args!("is labelled as a certificate, but {advice}")));
+    }
     if all.is_empty() {
         let advice = other_format(path, &bytes, wanted);
         return Err(of_file(field, path, format_args!("contains no certificate in PEM format (CERTIFICATE){advice}")));

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use tokio_rustls::rustls::crypto::ring::sign::any_supported_type;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey};
-use x509_parser::asn1_rs::{Any, BitString, Class, FromDer, Header, Length, OctetString, Oid, Sequence, Tag, ToDer};
+use x509_parser::asn1_rs::{
+    Any, BitString, Class, FromBer, FromDer, Header, Length, OctetString, Oid, Sequence, Tag, ToDer,
+};
 use x509_parser::oid_registry::{OID_KEY_TYPE_EC_PUBLIC_KEY, OID_PKCS1_RSAENCRYPTION};
 use x509_parser::x509::AlgorithmIdentifier;
 
@@ -23,9 +25,9 @@ impl Key {
         Key { signer: any_supported_type(&der).ok(), der }
     }
 
-    /// Returns the key with `chain`, in which the key's certificate has moved to the front. Tools write chains in
-    /// either order, and TLS fixes only the first position.
-    pub fn certified(&self, chain: &[CertificateDer<'static>]) -> Option<CertifiedKey> {
+    /// Returns the key with `chain`, in which the key's certificate has moved to the front, and that certificate's
+    /// former position, from 1. Tools write chains in either order, and TLS fixes only the first position.
+    pub fn certified(&self, chain: &[CertificateDer<'static>]) -> Option<(CertifiedKey, usize)> {
         chain.iter().enumerate().find_map(|(position, leaf)| {
             if position > 0 && Certificate::parse(leaf)?.is_ca() {
                 return None;
@@ -33,7 +35,7 @@ impl Key {
             let signer = self.signer_for(leaf)?;
             let mut chain = chain.to_vec();
             chain.get_mut(..=position)?.rotate_right(1);
-            Some(CertifiedKey::new(chain, signer))
+            Some((CertifiedKey::new(chain, signer), position + 1))
         })
     }
 
@@ -112,12 +114,12 @@ fn rsa_type(members: &[Any<'_>]) -> Option<KeyType> {
     Some(KeyType::rsa(modulus.data, exponent.data))
 }
 
-/// Parses the members of a DER sequence.
+/// Parses the members of a sequence in DER, or in the looser BER that some keystores use.
 pub fn der_members(bytes: &[u8]) -> Option<Vec<Any<'_>>> {
-    let (_, sequence) = Any::from_der(bytes).ok().filter(|(_, value)| value.tag() == Tag::Sequence)?;
+    let (_, sequence) = Any::from_ber(bytes).ok().filter(|(_, value)| value.tag() == Tag::Sequence)?;
     let (mut rest, mut members) = (sequence.data, Vec::new());
     while !rest.is_empty() {
-        let (after, member) = Any::from_der(rest).ok()?;
+        let (after, member) = Any::from_ber(rest).ok()?;
         members.push(member);
         rest = after;
     }

@@ -15,11 +15,14 @@ pub(super) mod files;
 pub(super) mod identity;
 mod key;
 mod key_type;
+#[cfg(test)]
+mod malformed_tests;
 mod names;
 pub(super) mod own_chain;
 mod pem;
 pub(super) mod reason;
 pub(super) mod roles;
+mod subject;
 #[cfg(test)]
 pub(crate) mod test_ca;
 #[cfg(test)]

@@ -4,32 +4,29 @@ use std::mem::discriminant;
 use std::net::IpAddr;
 
 use tokio_rustls::rustls::pki_types::ServerName;
-use webpki::EndEntityCert;
+use webpki::{EndEntityCert, Error};
 use x509_parser::extensions::{GeneralName, GeneralSubtree};
 
-use super::certificate::{ip_address, openssl_form, Certificate};
+use super::certificate::{ip_address, is_valid_dns_name, openssl_form, Certificate};
 use super::fault::{listed, Cure, Fault};
 
 /// Formats a host as openssl's options do.
 pub fn host_entry(host: &ServerName<'_>) -> String {
     let kind = if matches!(host, ServerName::IpAddress(_)) { "IP" } else { "DNS" };
-    format!("{kind}:{}", host.to_str())
+    format!("{kind}:{}", host.to_str().trim_end_matches('.'))
 }
 
 /// Returns the fault of a certificate that is not valid for `host`.
 pub fn host_fault(leaf: &Certificate<'_>, host: &ServerName<'_>) -> Option<Fault> {
-    let verified = EndEntityCert::try_from(leaf.der).ok()?;
-    verified.verify_is_valid_for_subject_name(host).err()?;
+    EndEntityCert::try_from(leaf.der).ok()?.verify_is_valid_for_subject_name(host).err()?;
 
-    let mut valid: Vec<String> = verified.valid_dns_names().map(str::to_owned).collect();
-    let mut ignored = Vec::new();
-    for name in leaf.alternative_names() {
-        match name {
-            GeneralName::IPAddress(bytes) => valid.extend(ip_address(bytes).map(|address| address.to_string())),
-            GeneralName::DNSName(text) if !verified.valid_dns_names().any(|one| one == *text) => ignored.push(*text),
-            _ => {}
-        }
-    }
+    let usable = leaf.alternative_names().iter().filter_map(|name| match name {
+        GeneralName::DNSName(text) if is_valid_dns_name(text) => Some((*text).to_owned()),
+        GeneralName::IPAddress(bytes) => ip_address(bytes).map(|address| address.to_string()),
+        _ => None,
+    });
+    let valid: Vec<_> = usable.collect();
+    let ignored: Vec<_> = leaf.invalid_dns_names().collect();
 
     let (name, expected, entry) = (leaf.name(), host.to_str(), host_entry(host));
     let is_host = |text: &&str| text.parse::<IpAddr>().is_ok_and(|address| ServerName::from(address) == *host);
@@ -57,11 +54,30 @@ pub fn host_fault(leaf: &Certificate<'_>, host: &ServerName<'_>) -> Option<Fault
 }
 
 /// Explains why the name constraints of `ca`, which messages call `ca_name`, reject the certificates `below` it.
-pub fn constraint_fault(ca: &Certificate<'_>, ca_name: &str, below: &[&Certificate<'_>]) -> Option<Fault> {
+pub fn constraint_fault(
+    error: &Error,
+    ca: &Certificate<'_>,
+    ca_name: &str,
+    below: &[&Certificate<'_>],
+) -> Option<Fault> {
+    if matches!(error, Error::MalformedDnsIdentifier) {
+        return below.iter().find_map(|one| invalid_name_fault(one, ca_name));
+    }
+
     let constraints = ca.fields.name_constraints().ok()??.value;
     let [permitted, excluded] =
         [&constraints.permitted_subtrees, &constraints.excluded_subtrees].map(|list| list.as_deref().unwrap_or(&[]));
     let names: Vec<_> = below.iter().flat_map(|one| one.alternative_names()).collect();
+
+    if !matches!(error, Error::NameConstraintViolation) {
+        let problem = format!(
+            "has a CA with a malformed name constraint: the nameConstraints of {ca_name} have {}",
+            listed(permitted.iter().chain(excluded).filter_map(|subtree| host_form(&subtree.base)))
+        );
+        let advice = "issue that CA's certificate again with domains that have no wildcard or final dot, and with \
+                      masks of leading ones, or use another CA";
+        return Some(Fault::new(Cure::Elsewhere, problem, advice));
+    }
 
     // rustls rejects a name whose kind it cannot compare with a constraint. Every subject is a directory name.
     for GeneralSubtree { base } in permitted.iter().chain(excluded) {
@@ -102,6 +118,19 @@ pub fn constraint_fault(ca: &Certificate<'_>, ca_name: &str, below: &[&Certifica
         ),
         "issue it for other names, or from another CA",
     ))
+}
+
+/// rustls ignores an invalid DNS name, unless it has to compare the name with a constraint.
+fn invalid_name_fault(certificate: &Certificate<'_>, ca_name: &str) -> Option<Fault> {
+    certificate.invalid_dns_names().next()?;
+    let problem = format!(
+        "has entries that are not valid host names, which the nameConstraints of {ca_name} rule out: the \
+         subjectAltName of {} has {}",
+        certificate.name_in_chain(),
+        listed(certificate.invalid_dns_names().map(|text| format!("DNS:{text}")))
+    );
+    let cure = if certificate.is_leaf { Cure::Reissue } else { Cure::Elsewhere };
+    Some(Fault::new(cure, problem, "issue that certificate again without them, and with IP: for each address"))
 }
 
 fn host_form(name: &GeneralName<'_>) -> Option<String> {

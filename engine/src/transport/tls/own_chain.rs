@@ -6,9 +6,9 @@ use std::sync::Arc;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{AlertDescription, Error};
 
-use super::certificate::Certificate;
+use super::certificate::{Certificate, Chain};
 use super::commands;
-use super::diagnosis::diagnose;
+use super::diagnosis::{diagnose, diagnose_alert};
 use super::expiry::PathExpiry;
 use super::fault::{Cure, Fault};
 use super::trust::Purpose;
@@ -20,30 +20,52 @@ pub struct OwnChain {
     pub key_path: PathBuf,
     /// The certificate of the key, and then the rest of the file.
     pub chain: Vec<CertificateDer<'static>>,
+    /// The position of the key's certificate in the file, from 1.
+    pub leaf_number: usize,
     /// The name that other nodes expect in this node's certificate; `None` for a client.
     pub host: Option<ServerName<'static>>,
     pub verifier: Arc<Verifier>,
     pub loaded_at: UnixTime,
 }
 
-/// Why the other side would reject the chain.
-pub struct Rejection {
-    /// The alert that it would send.
-    pub alert: Option<AlertDescription>,
-    /// Completes a sentence that begins with "it".
-    pub explanation: String,
-}
-
 impl OwnChain {
-    pub fn verify(&self, purpose: Purpose<'_>, now: UnixTime) -> Result<(), Rejection> {
-        let Err(error) = self.verifier.verify(&self.chain, purpose, now) else { return Ok(()) };
-        let (alert, unexplained) = match &error {
-            Error::InvalidCertificate(why) => (Some(why.clone().into()), Fault::unexplained(why)),
-            other => (None, Fault::unexplained(other)),
+    /// The error says why the other side would reject the chain, and completes a sentence that begins with "it".
+    pub fn verify(&self, purpose: Purpose<'_>, now: UnixTime) -> Result<(), String> {
+        let chain = Chain::parse(&self.chain, self.leaf_number);
+        match self.rejection(&chain, purpose, now) {
+            Some((_, fault)) => Err(self.explain(&chain, &fault)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the fault for which the other side has sent `alert`, if the chain shows it. The result completes a
+    /// sentence that begins with "it".
+    pub fn explain_alert(&self, alert: AlertDescription, purpose: Purpose<'_>, now: UnixTime) -> Option<String> {
+        let chain = Chain::parse(&self.chain, self.leaf_number);
+        let fault = match self.rejection(&chain, purpose, now) {
+            // A CA that is missing here may be present there.
+            Some((expected, fault)) if expected == Some(alert) && fault.cure != Cure::Trust => fault,
+            _ => diagnose_alert(alert, &chain, purpose, now)?,
         };
-        let fault = diagnose(&self.verifier.trust, &self.chain, purpose, now).unwrap_or(unexplained);
-        let leaf = self.chain.first().and_then(Certificate::parse);
-        Err(Rejection { alert, explanation: with_command(&fault, leaf.as_ref(), &self.key_path, self.host.as_ref()) })
+        Some(self.explain(&chain, &fault))
+    }
+
+    /// Returns the alert that a side with the same CAs would send, and its cause.
+    fn rejection(
+        &self,
+        chain: &Chain<'_>,
+        purpose: Purpose<'_>,
+        now: UnixTime,
+    ) -> Option<(Option<AlertDescription>, Fault)> {
+        let (alert, unexplained) = match self.verifier.verify(&self.chain, purpose, now).err()? {
+            Error::InvalidCertificate(why) => (Some(why.clone().into()), Fault::unexplained(&why)),
+            other => (None, Fault::unexplained(&other)),
+        };
+        Some((alert, diagnose(&self.verifier.trust, chain, purpose, now).unwrap_or(unexplained)))
+    }
+
+    fn explain(&self, chain: &Chain<'_>, fault: &Fault) -> String {
+        with_command(fault, chain.leaf(), &self.key_path, self.host.as_ref())
     }
 
     /// Returns the expiry of the path that connections use. Once none is valid, it is that of the path that was valid
@@ -68,7 +90,7 @@ pub fn with_command(
     let command = leaf.and_then(|leaf| match fault.cure {
         Cure::Reissue => commands::request(leaf, Some(key), host),
         Cure::NewKey => commands::request(leaf, None, host),
-        Cure::Elsewhere => None,
+        Cure::Trust | Cure::Elsewhere => None,
     });
     match command {
         Some(command) => format!("{fault}; to request a new certificate from your CA, run `{command}`"),

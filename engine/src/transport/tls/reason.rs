@@ -91,8 +91,7 @@ fn own_fault(alert: AlertDescription, side: Side, own: &OwnChain) -> Option<Stri
         return None;
     }
     let purpose = if side == Side::Dialled { Purpose::Client } else { Purpose::Server(own.host.as_ref()?) };
-    let rejection = own.verify(purpose, UnixTime::now()).err()?;
-    (rejection.alert == Some(alert)).then_some(rejection.explanation)
+    own.explain_alert(alert, purpose, UnixTime::now())
 }
 
 fn incompatible(why: &impl Debug) -> String {

@@ -54,7 +54,8 @@ impl Trust {
             .map(drop)
     }
 
-    /// Returns the expiry of the valid path that lasts longest, because connections work until then.
+    /// Returns the expiry of the valid path that lasts longest, because connections work until then. A path to a root
+    /// comes before one that ends at an intermediate in `tls_ca`, because the other side may trust only the root.
     pub fn expiry(&self, chain: &[CertificateDer<'_>], purpose: Purpose<'_>, now: UnixTime) -> Option<PathExpiry> {
         let (leaf, intermediates) = chain.split_first()?;
         let own = Expiry::of(leaf)?;
@@ -64,11 +65,14 @@ impl Trust {
         let record = |path: &VerifiedPath<'_>| {
             // A renewed CA has the same name and key as the old one, so several certificates can be this anchor.
             let cas = self.cas.iter().filter(|ca| anchor_from_trusted_cert(ca).is_ok_and(|one| one == *path.anchor()));
-            paths.borrow_mut().push(PathExpiry {
+            let cas: Vec<_> = cas.collect();
+            let reaches_root = cas.iter().filter_map(|ca| Certificate::parse(ca)).any(|ca| ca.names_as_issuer(&ca));
+            let expiry = PathExpiry {
                 own: own.clone(),
                 intermediates: path.intermediate_certificates().filter_map(|one| Expiry::of(&one.der())).collect(),
-                ca: cas.filter_map(Expiry::of).max_by_key(|ca| ca.expires),
-            });
+                ca: cas.into_iter().filter_map(Expiry::of).max_by_key(|ca| ca.expires),
+            };
+            paths.borrow_mut().push((reaches_root, expiry));
             // Rejecting each path continues the search with the next one.
             Err(webpki::Error::UnknownIssuer)
         };
@@ -76,8 +80,10 @@ impl Trust {
         let _ =
             leaf.verify_for_usage(self.algorithms, &anchors, intermediates, now, purpose.usage(), None, Some(&record));
 
-        let ca_expires = |path: &PathExpiry| path.ca.as_ref().map(|ca| ca.expires);
-        paths.take().into_iter().max_by_key(|path| (path.expires(), path.renewal_due(), ca_expires(path)))
+        let best = paths.take().into_iter().max_by_key(|(reaches_root, path)| {
+            (*reaches_root, path.expires(), path.renewal_due(), path.ca.as_ref().map(|ca| ca.expires))
+        });
+        best.map(|(_, path)| path)
     }
 }
 
@@ -86,7 +92,7 @@ impl Trust {
 pub fn paths<'a>(chain: &'a [Certificate<'a>]) -> Vec<Path<'a>> {
     let mut paths: Vec<Path<'a>> = chain.first().map(|leaf| vec![leaf]).into_iter().collect();
     let is_first_copy = |one: &&Certificate<'_>| {
-        chain.iter().take_while(|other| other.number < one.number).all(|other| other.der != one.der)
+        chain.iter().find(|other| other.der == one.der).is_some_and(|first| first.number == one.number)
     };
     for step in 0..MAX_SEARCH_STEPS {
         let Some(path) = paths.get(step).cloned() else { break };

@@ -13,6 +13,7 @@ use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifie
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
+use super::certificate::Chain;
 use super::diagnosis::diagnose;
 use super::fault::Fault;
 use super::trust::{Purpose, Trust};
@@ -72,9 +73,37 @@ impl Verifier {
         purpose: Purpose<'_>,
         now: UnixTime,
     ) {
-        let chain: Vec<_> = [leaf].into_iter().chain(intermediates).map(|der| der.as_ref().into()).collect();
+        let ders: Vec<_> = [leaf].into_iter().chain(intermediates).map(|der| der.as_ref().into()).collect();
+        let chain = Chain::parse(&ders, 1);
         let _ = PEER_FAULT.try_with(|fault| fault.set(diagnose(&self.trust, &chain, purpose, now)));
     }
+}
+
+/// Implements the methods that both of rustls's traits declare, by calling the field `$verifier`.
+macro_rules! delegate_signature_checks {
+    ($verifier:ident) => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            leaf: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.$verifier.verify_tls12_signature(message, leaf, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            leaf: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.$verifier.verify_tls13_signature(message, leaf, signature)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.$verifier.supported_verify_schemes()
+        }
+    };
 }
 
 impl ServerCertVerifier for Verifier {
@@ -91,27 +120,7 @@ impl ServerCertVerifier for Verifier {
             .inspect_err(|_| self.note_fault(leaf, intermediates, Purpose::Server(host), now))
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_servers.verify_tls12_signature(message, leaf, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_servers.verify_tls13_signature(message, leaf, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.of_servers.supported_verify_schemes()
-    }
+    delegate_signature_checks!(of_servers);
 }
 
 impl ClientCertVerifier for Verifier {
@@ -134,25 +143,5 @@ impl ClientCertVerifier for Verifier {
             .inspect_err(|_| self.note_fault(leaf, intermediates, Purpose::Client, now))
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_clients.verify_tls12_signature(message, leaf, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_clients.verify_tls13_signature(message, leaf, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.of_clients.supported_verify_schemes()
-    }
+    delegate_signature_checks!(of_clients);
 }
