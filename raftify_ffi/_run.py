@@ -18,6 +18,7 @@ from ._model.status import Role
 from ._node.raft import Raft
 from ._node.signals import EndSignals
 from ._node.wait_reason import awaited
+from ._replicated.api.nodes import MigrationNeeded
 from ._util.escape import escape
 
 S = TypeVar("S")
@@ -112,7 +113,8 @@ def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Conf
 def _last_words(node_id: int, what: str, error: RaftError) -> SystemExit:
     """Returns the `SystemExit` that prints this error and exits with status 1."""
     name = f"node {node_id}"
-    return SystemExit(escape(f"{name} {what}: {str(error).removeprefix(f'{name}: ')}"))
+    text = f"{name} {what}: {str(error).removeprefix(f'{name}: ')}"
+    return SystemExit(escape(text, keep="\n" if isinstance(error, MigrationNeeded) else ""))
 
 
 def _tell(raft: Raft[Any], text: str, *, urgent: bool = False) -> None:

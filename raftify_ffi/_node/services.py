@@ -96,9 +96,10 @@ class StoreServices:
     async def before_stop(self, timeout: float) -> None:
         """Takes the final snapshot, while the engine still runs. It may be cancelled."""
 
-    def explain(self, error: RaftError, fault: BaseException | None) -> None:
-        """Adds the store's fault, or advice, to the error that has stopped the node."""
+    def explain(self, error: RaftError, fault: BaseException | None) -> RaftError:
+        """Returns the error that has stopped the node, with the store's fault or with advice."""
         error.__cause__ = fault
+        return error
 
     async def after_stop(self, applier: Applier, timeout: float) -> None:
         """Called when the engine and the applier have stopped, if the node still holds its directory."""

@@ -236,8 +236,7 @@ class StoreHost:
         """Adds the store's fault, or advice, to the error that has stopped the node."""
         if self._rebuild is not None:
             error = self._rebuild.explain(error, fault)
-        self.services.explain(error, fault)
-        return error
+        return self.services.explain(error, fault)
 
     async def stop_queries(self, timeout: float) -> None:
         if self._queries is not None:

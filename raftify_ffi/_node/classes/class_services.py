@@ -106,11 +106,11 @@ class ClassServices(StoreServices):
     async def before_stop(self, timeout: float) -> None:
         self._snapshot_covers_log = await take_final_snapshot(self._node, self._machine, self._checks, timeout)
 
-    def explain(self, error: RaftError, fault: BaseException | None) -> None:
+    def explain(self, error: RaftError, fault: BaseException | None) -> RaftError:
         if isinstance(fault, WrongDirectory) and not self._machine.has_begun:
             add_development_advice(error, self._node.directory)  # its message already includes that of the fault
-        else:
-            super().explain(error, fault)
+            return error
+        return super().explain(error, fault)
 
     async def after_stop(self, applier: Applier, timeout: float) -> None:
         """Records up to which index the code has run, and the node's contact with the leader."""

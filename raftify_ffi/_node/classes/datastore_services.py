@@ -1,7 +1,7 @@
 """What a node does for a datastore: it checks that its release fits the recorded schema (S54, datastores).
 
-The schema in the node's directory is checked before the node listens, so that a refused release neither votes nor
-writes. The cluster's schema may be newer, so it is checked when the node has caught up.
+The schema in the node's directory is checked before the start returns. The cluster's schema may be newer, so it is checked
+when the node has caught up.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import msgspec
 
 from ..._bridge.recording import recorded
 from ..._bridge.stored_version import stored_version
-from ..._errors import RaftError, StorageError, WrongDirectory
+from ..._errors import RaftError, StorageError, WrongDirectory, plain_copy
 from ..._ffi.offline import inspect
 from ..._replicated.api.nodes import DatastoreMachine, stored_schemas
 from ..._util.threads import in_thread
@@ -45,6 +45,8 @@ class DatastoreServices(ClassServices):
 
     def _is_snapshot_final(self, directory: Path) -> bool:
         """Whether the engine will restore a snapshot that has the directory's last schema. That saves reading it twice."""
+        if self._machine.facts.activates_versions:
+            return False  # the engine may activate a version before that restore has ended
         stored = stored_version(self._machine, str(directory))
         if not stored.snapshot_index or stored.number not in self._machine.declared:
             return False
@@ -70,12 +72,14 @@ class DatastoreServices(ClassServices):
             self._machine.finish_start()
         except WrongDirectory as error:
             self._fail(error)
-            refusal = WrongDirectory(str(error))
-            add_development_advice(refusal, self._node.directory)
-            raise refusal from None
+            raise self._with_advice(error) from None
 
-    def explain(self, error: RaftError, fault: BaseException | None) -> None:
+    def explain(self, error: RaftError, fault: BaseException | None) -> RaftError:
         if isinstance(fault, WrongDirectory) and self._machine.is_starting:
-            add_development_advice(error, self._node.directory)
-        else:
-            super().explain(error, fault)
+            return self._with_advice(fault)  # the engine's message may be cut off
+        return super().explain(error, fault)
+
+    def _with_advice(self, refusal: WrongDirectory) -> WrongDirectory:
+        error = plain_copy(refusal)
+        add_development_advice(error, self._node.directory)
+        return error

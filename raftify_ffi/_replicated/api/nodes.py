@@ -1,6 +1,6 @@
 """What runs a class, for nodes and the testing tools."""
 
-from ..datastore.advice import short_advice
+from ..datastore.advice import MigrationNeeded, short_advice
 from ..datastore.batch import Rejection
 from ..datastore.digests import stored_values
 from ..datastore.machine import DatastoreMachine, new_machine
@@ -24,6 +24,7 @@ __all__ = [
     "DatastoreMachine",
     "Machine",
     "MachineHost",
+    "MigrationNeeded",
     "OwnSchema",
     "Rejection",
     "ReplayChecks",

@@ -6,12 +6,17 @@ import json
 from collections.abc import Iterable
 from typing import Final
 
+from ..._errors import WrongDirectory
 from ..definition.interface import Interface
 from .merging import Difference, Edit
 from .migration_source import PLACEHOLDER, class_line, migration_source
 from .schema import Schema
 
 _MAX_LISTED: Final = 5
+
+
+class MigrationNeeded(WrongDirectory):
+    """Its message contains source code, so it must be printed with its line breaks."""
 
 
 def _listed(differences: list[Difference]) -> str:
@@ -28,9 +33,9 @@ def _activation(version: int) -> str:
     return f"start every node, and run `raftify_cli version set ADDR {version}`"
 
 
-def refusal_text(
+def refusal(
     interface: Interface, recorded: Schema, differences: list[Difference], successor: Interface | None
-) -> str:
+) -> WrongDirectory:
     """Explains why a release does not start. `successor` is the version that has this one as its `before=`."""
     kind = interface.cls.__name__
     found = [one for one in differences if one.prevents_start]
@@ -38,12 +43,12 @@ def refusal_text(
     summary = f"the cluster's state does not match this {kind}: {_listed(found)}."
 
     if edits == {Edit.NO_DEFAULT}:
-        return (
+        return WrongDirectory(
             f'{summary} The existing data needs a value for it, so give it a default such as `0` or `""`, or declare it '
             "with `| None = None`"
         )
     if successor is not None:
-        return (
+        return WrongDirectory(
             f"{summary} It is the `before=` class of {successor.cls.__name__}, so it needs the types of the previous "
             f"release; undo these changes in {kind} and its records"
         )
@@ -58,7 +63,7 @@ def refusal_text(
         paragraphs[-1] += f" If you no longer need the old values, add `{keyword}` to the class {kind} instead."
     elif edits == {Edit.POSSIBLE_RENAME}:
         paragraphs[-1] += " If this is no rename, keep declaring what it lacks instead."
-    return "\n\n".join(paragraphs).removesuffix(".")
+    return MigrationNeeded("\n\n".join(paragraphs).removesuffix("."))
 
 
 def short_advice(difference: Difference, active: int) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..._errors import WrongDirectory
 from ..definition.interface import Interface
-from .advice import conflict_text, refusal_text, uncovered_text
+from .advice import conflict_text, refusal, uncovered_text
 from .merging import as_recorded, merge
 from .schema import Schema, encode_schema, own_schema
 
@@ -56,7 +56,7 @@ class Compatibility:
     def check_start(self) -> None:
         """Raises `WrongDirectory` if this release must not start."""
         if any(one.prevents_start for one in self.differences):
-            raise WrongDirectory(refusal_text(self._interface, self._recorded, self.differences, self._successor))
+            raise refusal(self._interface, self._recorded, self.differences, self._successor)
         if self._would_activate_in_vain:
             version = self._interface.version + 1
             raise WrongDirectory(f"version {version} cannot be activated: {self.obstacle_to_migration()}")

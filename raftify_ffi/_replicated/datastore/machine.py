@@ -184,7 +184,6 @@ class DatastoreMachine(Machine, Prepare):
                 contents.apply(entry)
                 if entry.schema is not None:
                     self._use_schema(binding, self.interface.version)
-                    size.accounts.recount(self._measured_state())  # there may be new tables
                 elif entry.fields:
                     binding.show_fields(entry.fields)
             except MemoryError:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftify_ffi import Raft, RaftError, Refused
+from raftify_ffi import Raft, RaftError, Refused, WrongDirectory, run
 from raftify_ffi.testing import quick_config
 from support.harness import LoopCluster, free_addrs, one_node
 from support.polling import TIMEOUT, until
@@ -58,16 +58,17 @@ async def deploy(cluster, releases, node, source):
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
-@pytest.mark.parametrize("changed_code", ["report", "refuse"])
+@pytest.mark.parametrize("changed_code", ["report", pytest.param("refuse", marks=pytest.mark.deep)])
 async def test_a_refused_start_prints_a_migration_and_damages_nothing(tmp_path, has_snapshot, changed_code):
     def node(source):
         timeout = TIMEOUT if has_snapshot else 0
-        return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=timeout, changed_code=changed_code)
+        settings = {"changed_code": changed_code, "accept_code": "0123456789abcdef"}  # neither has an effect
+        return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=timeout, **settings)
 
     async with node(FIRST) as raft:
         await call(raft, "add", 1)
 
-    with pytest.raises(RaftError, match="adds name and lacks nick") as raised:
+    with pytest.raises(WrongDirectory, match="adds name and lacks nick") as raised:
         async with node(RENAMED):
             pytest.fail("the node has started")
     message = str(raised.value)
@@ -78,6 +79,33 @@ async def test_a_refused_start_prints_a_migration_and_damages_nothing(tmp_path, 
     async with node(with_printed_migration(RENAMED, message)) as raft:
         await raft.set_version(2)
         assert await raft.read(users_of) == {1: (1, "ann"), 2: (2, "ann")}
+
+
+def test_run_prints_the_migration_with_its_line_breaks(tmp_path):
+    nodes = {1: free_addrs(1)[0]}
+
+    async def first_release():
+        async with one_node(tmp_path, load(FIRST).Desk(), addr=nodes[1]) as raft:
+            await call(raft, "add", 1)
+
+    asyncio.run(first_release())
+    with pytest.raises(SystemExit, match="did not start") as raised:
+        run(load(RENAMED).Desk(), nodes=nodes, node_id=1, config=quick_config(tmp_path))
+    assert load(with_printed_migration(RENAMED, str(raised.value))).DeskV1
+
+
+async def test_a_refused_release_activates_no_version(tmp_path):
+    before = RENAMED.replace("Desk(Datastore", "DeskV1(Datastore, name='Desk'")
+    migrating = before + RENAMED.replace("Desk(Datastore", "Desk(Datastore, version=2, before=DeskV1, activate='auto'")
+    async with one_node(tmp_path, load(FIRST).Desk(), shutdown_snapshot_timeout=TIMEOUT) as raft:
+        await call(raft, "add", 1)
+
+    with pytest.raises(WrongDirectory, match="It is the `before=` class of Desk"):
+        async with one_node(tmp_path, load(migrating).Desk()):
+            pytest.fail("the node has started")
+
+    async with one_node(tmp_path, load(FIRST).Desk()) as raft:
+        await call(raft, "add", 2)
 
 
 async def test_a_release_is_compared_with_the_last_schema_in_the_log(tmp_path):
@@ -161,6 +189,7 @@ async def test_a_watch_follows_a_table_from_before_it_is_recorded(tmp_path):
         assert await asyncio.wait_for(anext(results), TIMEOUT) == ["first"]
 
 
+@pytest.mark.deep
 async def test_a_new_node_joins_a_migrated_cluster_with_a_later_release(tmp_path):
     before = FIRST.replace("Desk(Datastore", "DeskV1(Datastore, name='Desk'")
     second = before + FIRST.replace("Desk(Datastore", "Desk(Datastore, version=2, before=DeskV1")
