@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from .._errors import WrongDirectory
 from . import _arguments, _options, _render
 from ._exit import CliError, InvalidUsage
 from ._persisted import report
@@ -59,6 +60,8 @@ def rehearse(
         found = None if directory is None else rehearse(Path(directory), new, old)
     except ProcessFailed as error:
         raise InvalidUsage(error.reason) from error
+    except WrongDirectory as error:  # a file that is not a backup
+        raise InvalidUsage(str(error)) from error
 
     for warning in (*new.described.warnings, *(found.warnings if found else ())):
         click.echo(_render.printable(f"warning: {warning}"), err=True)

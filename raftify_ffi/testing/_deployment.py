@@ -97,10 +97,10 @@ def check_data(machine: DatastoreMachine) -> Deployment:
 
     found.changes = [one.text for one in machine.compatibility.differences]
     found.rows = sum(len(getattr(machine.state, name)) for name in machine.interface.layout.tables)
-    for error in _decoding_errors(machine):
+    for text in _decoding_errors(machine):
         found.unreadable += 1
         if found.unreadable <= _MAX_LISTED_ROWS:
-            found.unreadable_examples.append(error)
+            found.unreadable_examples.append(text)
     return found
 
 

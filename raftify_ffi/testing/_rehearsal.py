@@ -133,7 +133,7 @@ def review(new: Described, old: Described, accept_code: str | None = None, activ
     pair = Policy(new.release, refuses=True, accept_code=accept_code or "").pair(old.release)
     comparison = Comparison(pair, active)
     is_accepted = pair.is_accepted or pair.needs_downtime
-    marked = comparison.marked()
+    marked = _conversion(new, active + 1) or comparison.marked()
     if is_accepted:
         marked += [Change(f"{one.text}, which is accepted") for one in comparison.of_code]
     obstacles = [Change(*text.split("; ", 1)) for version, text in new.obstacles.items() if version > active]
@@ -152,6 +152,14 @@ def review(new: Described, old: Described, accept_code: str | None = None, activ
         uninspected=[name for name, verdict in verdicts.items() if verdict is Verdict.UNKNOWN],
         warnings=new.query_warnings.get(active, []),
     )
+
+
+def _conversion(new: Described, version: int) -> list[Change]:
+    """Describes a version that is a datastore. The comparison does not see its fields and commands."""
+    if version not in new.stored_types:
+        return []
+    name = new.stored_types[version].class_name
+    return [Change(f"`{name}` becomes a datastore in version {version}, which you must activate after the restart")]
 
 
 def _assumed_version(new: Release, old: Release) -> int:

@@ -95,7 +95,6 @@ decode_schema: Final = msgpack.Decoder(Schema).decode
 # ---- describing a class ----------------------------------------------------------------------------------------------
 
 
-@functools.lru_cache(maxsize=256)
 def own_schema(cls: type[Any]) -> OwnSchema:
     layout = layout_of(cls)
     fields = {one.name: one for one in schema_of(layout, has_class_names=True).fields}

@@ -7,7 +7,7 @@ import pytest
 
 from support.harness import free_addrs, one_node
 from support.replicated.datastore_sources import HEADER, load, with_printed_migration
-from support.running.cli_runner import answer, raftify_cli
+from support.running.cli_runner import answer, failure, raftify_cli
 
 FIRST = """
 @dataclass
@@ -113,6 +113,23 @@ def test_a_row_that_cannot_be_decoded_is_named(data, source):
     assert done.returncode == 1
     assert "cannot decode 1 of the stored values" in done.stderr
     assert "Desk.users['bob']" in done.stderr
+
+
+@pytest.mark.deep
+def test_a_conversion_is_reported_as_one(tmp_path):
+    old = "from raftify_ffi import Replicated\nclass Desk(Replicated):\n    count: int = 0\n"
+    new = old.replace("Desk(Replicated", "DeskV1(Replicated, name='Desk'")
+    write(tmp_path, old=old, new=f"{new}class Desk(Datastore, version=2, before=DeskV1):\n    count: int = 0\n")
+
+    done = raftify_cli(tmp_path, "rehearse", "--store", "new/desk.py:Desk", "--against", "old/desk.py:Desk")
+
+    assert answer(done)["marked"] == [
+        "`Desk` becomes a datastore in version 2, which you must activate after the restart"
+    ]
+
+
+def test_a_file_that_is_no_backup_is_a_usage_error(tmp_path):
+    assert "not a backup" in failure(rehearse(tmp_path, FIRST, "old/desk.py"), 2)
 
 
 def test_an_old_backup_is_restored_by_a_later_release(data, tmp_path):

@@ -24,7 +24,7 @@ class Point(NamedTuple):
     x: {}
 """
 
-#: The old release, the new one, and an expression that is true after the migration.
+#: The old release, the new one, an expression that is true after the migration, and any releases in between.
 EDITS = {
     "a renamed field": (
         desk(
@@ -97,6 +97,12 @@ EDITS = {
         ),
         "(desk.shapes[1].size, repr(desk.at)) == (2, 'Point(x=0.0)')",
     ),
+    "a rename after an addition that old rows lack": (
+        desk("@dataclass\nclass User:\n    nick: str = ''", USERS, "self.users['a'] = User('ann')"),
+        desk("@dataclass\nclass User:\n    name: str = ''\n    plan: str = 'paid'", USERS),
+        "desk.users['a'] == User('ann', 'free')",
+        desk("@dataclass\nclass User:\n    nick: str = ''\n    plan: str = 'free'", USERS),
+    ),
     "a removed field without a default": (
         desk("@dataclass\nclass User:\n    id: int\n    nick: str", USERS, "self.users['a'] = User(1, 'ann')"),
         desk("@dataclass\nclass User:\n    id: int", USERS),
@@ -105,10 +111,13 @@ EDITS = {
 }
 
 
-async def refusal(old, new):
+async def refusal(old, new, between=()):
     old_desk = load(old).Desk
     pair = Pair(old_desk)
     pair.call(old_desk.fill)
+    for source in between:
+        await pair.restart(cls := load(source).Desk)
+        pair.call(cls.fill)
     previous = pair.leader, pair.follower
     with pytest.raises(WrongDirectory) as raised:
         await pair.restart(load(new).Desk)
@@ -118,8 +127,8 @@ async def refusal(old, new):
 
 @pytest.mark.parametrize("edit", EDITS)
 async def test_the_printed_migration_keeps_the_data(edit):
-    old, new, expected = EDITS[edit]
-    pair, message = await refusal(old, new)
+    old, new, expected, *between = EDITS[edit]
+    pair, message = await refusal(old, new, between)
 
     module = load(with_printed_migration(new, message))
     await pair.restart(module.Desk)
