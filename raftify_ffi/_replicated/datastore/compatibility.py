@@ -49,7 +49,7 @@ class Compatibility:
 
     @property
     def _would_activate_in_vain(self) -> bool:
-        """The engine asks nobody before an automatic activation."""
+        """The engine does not check for obstacles before an automatic activation."""
         is_automatic = self._successor is not None and self._successor.cls.__raftify__.activate == "auto"
         return is_automatic and bool(self.obstacle_to_migration())
 

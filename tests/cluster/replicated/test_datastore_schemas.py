@@ -62,7 +62,7 @@ async def deploy(cluster, releases, node, source):
 async def test_a_refused_start_prints_a_migration_and_damages_nothing(tmp_path, has_snapshot, changed_code):
     def node(source):
         timeout = TIMEOUT if has_snapshot else 0
-        settings = {"changed_code": changed_code, "accept_code": "0123456789abcdef"}  # neither has an effect
+        settings = {"changed_code": changed_code, "accept_code": "0123456789ab"}  # neither has an effect
         return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=timeout, **settings)
 
     async with node(FIRST) as raft:
