@@ -40,14 +40,14 @@ class OrderChanges(BaseModel):
 
 
 class Shop(Datastore):
-    orders: Table[str, Order]
+    orders: Table[UUID, Order]
 
     @command
     def place(self, new: NewOrder) -> Order:
         order = Order(**dict(new, id=new.id or uuid4(), placed=datetime.now(timezone.utc)))
-        if str(order.id) in self.orders:
+        if order.id in self.orders:
             raise Refused(f"order {order.id} already exists", code="conflict")
-        self.orders[str(order.id)] = order
+        self.orders[order.id] = order
         return order
 
     @command
@@ -59,16 +59,15 @@ class Shop(Datastore):
 
     @command
     def delete(self, order_id: UUID) -> None:
-        self.orders.pop(str(order_id), None)
+        self.orders.pop(order_id, None)
 
     @query
     def get(self, order_id: UUID) -> Order:
-        order = self.orders.get(str(order_id))
+        order = self.orders.get(order_id)
         if order is None:
             raise Refused(f"there is no order {order_id}", code="not_found")
         return order
 
     @query
     def page(self, after: UUID | None, limit: int) -> list[Order]:
-        rows = self.orders.scan(start=None if after is None else str(after))
-        return list(islice((order for _, order in rows if order.id != after), limit))
+        return [order for _, order in islice(self.orders.scan(after=after), limit)]

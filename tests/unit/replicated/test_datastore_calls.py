@@ -121,6 +121,15 @@ def test_a_field_of_a_record_in_an_argument(kind, annotation, value):
     assert ".size`, which the call sets" in refusal_of(new, old, value.format("Item(name='a', size=2)"))
 
 
+def test_a_large_call_of_another_release_is_measured_and_converted():
+    body = "return str(len(items))"
+    old = release("items: list[Item]", record("model", "name: str"), body=body)
+    new = release("items: list[Item]", record("model", "name: str", "size: int = 1"), body=body)
+    items = "[Item(name='a' * 200)] * 2000"
+
+    assert call(new, old, items) == call(old, new, items) == call(new, new, items) == "2000"
+
+
 def test_a_key_of_a_typed_dict_is_never_dropped():
     old, new = (release("item: Item", record("dict", "name: str", *more)) for more in ((), ["size: int"]))
 

@@ -1,0 +1,218 @@
+"""Calls the releases of `datastore_edits.py`, and keeps a model of what they have acknowledged in plain dicts."""
+
+from __future__ import annotations
+
+import copy
+import random
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from raftify_ffi import Closed, RaftError, Refused, ResultLost
+from support.polling import TIMEOUT
+
+from .datastore_edits import RETIRABLE, Release, number_of
+
+#: The codes for a call that needs more than one of its releases has.
+_RELEASE_CODES = ("raftify.other_release", "raftify.unknown_value")
+
+
+@dataclass
+class Model:
+    """The data of one writer. A row lacks the added fields that have never been set."""
+
+    items: dict[str, dict[str, Any]] = field(default_factory=dict)
+    #: The added tables, and the added fields of the class.
+    others: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass
+class Step:
+    command: str
+    key: str
+    arguments: dict[str, Any]
+    #: The model after the step.
+    model: Model
+    #: The added things that the step uses.
+    needs: list[str]
+
+
+def view(row: Any, names: Sequence[str]) -> dict[str, Any] | None:
+    """Returns the first fields of a row of the model or of an `Item`, and the added ones that have these names."""
+    if row is None:
+        return None
+
+    def get(record: Any, name: str) -> Any:
+        if not isinstance(record, dict):
+            return getattr(record, name)
+        return record[name] if name in record else number_of(name)
+
+    shown = {name: get(row, name) for name in ("stamp", "size", *(one for one in names if one.startswith("field")))}
+    details = ("label", *(one for one in names if one.startswith("detail")))
+    shown["parts"] = [{name: get(part, name) for name in details} for part in get(row, "parts")]
+    shown["status"] = getattr(status := get(row, "status"), "value", status)
+    return shown
+
+
+def _is_from_restart(error: RaftError) -> bool:
+    return error.retryable or isinstance(error, Closed)
+
+
+class Writer:
+    """Has its own keys, which start with its name, and makes one call at a time."""
+
+    def __init__(self, name: str, seed: int, releases: list[Release]) -> None:
+        self.name = name
+        self.model = Model()
+        #: The number of the last step that has taken effect, and the model after each such step.
+        self.last_step = 0
+        self.history = {0: self.model}
+        self.outcomes: Counter[str] = Counter()
+        self._random = random.Random(f"{name} {seed}")
+        self._releases = releases
+        self._steps = 0
+
+    async def write(self, caller: Any, release: Release, oldest: int, fallback: Any) -> None:
+        """Makes one call. No node runs a release before `oldest`, and the client `fallback` outlives all nodes."""
+        step = self._choose(release)
+        self._steps += 1
+        method = getattr(release.module.Desk, step.command)
+        try:
+            leader, row = await caller.within(TIMEOUT).call(method, step.key, self._steps, **step.arguments)
+        except Refused as refusal:
+            self._check_refusal(refusal, step, oldest)
+        except ResultLost:
+            self._keep(step.model, "result lost")
+        except RaftError as error:
+            if error.committed is None:
+                await self._resolve(step, fallback)
+            elif not _is_from_restart(error):
+                raise
+        else:
+            self._keep(step.model, "acknowledged")
+            self._check_row(step.key, row, release, leader)
+
+    async def read(self, caller: Any, release: Release) -> None:
+        key = self._key()
+        try:
+            node, row = await caller.within(TIMEOUT).call(release.module.Desk.get, key)
+        except Refused as refusal:
+            if refusal.code not in _RELEASE_CODES or not self._needs_of_row(key):
+                raise
+        except RaftError as error:
+            if not _is_from_restart(error):
+                raise
+        else:
+            self._check_row(key, row, release, node)
+
+    def rewind(self, step: int) -> None:
+        """Called after a restore."""
+        self.last_step, self.model = step, self.history[step]
+
+    def _keep(self, model: Model, outcome: str) -> None:
+        self.last_step = self._steps
+        self.model = self.history[self._steps] = model
+        self.outcomes[outcome] += 1
+
+    async def _resolve(self, step: Step, client: Any) -> None:
+        """Finds out whether the step has taken effect, and ensures that it cannot do so later."""
+        last = await client.within(TIMEOUT).call(self._releases[-1].module.Desk.fence, self.name, self._steps)
+        assert last in (self.last_step, self._steps)
+        self._keep(step.model if last == self._steps else self.model, "unknown")
+
+    def _check_refusal(self, refusal: Refused, step: Step, oldest: int) -> None:
+        assert refusal.code in _RELEASE_CODES, refusal
+        assert (refusal.committed, refusal.retryable) == (False, True)
+        retired = self._releases[-1].retired
+        assert any(number_of(name) > oldest or name in retired for name in step.needs), (refusal, step, oldest)
+        self.outcomes["refused"] += 1
+
+    def _check_row(self, key: str, row: Any, caller: Release, node: int) -> None:
+        common = set(caller.added) & set(self._releases[node].added) - set(self._releases[-1].retired)
+        assert view(row, [*common]) == view(self.model.items.get(key), [*common]), (key, caller.number, node)
+
+    def _key(self) -> str:
+        return f"{self.name}{self._random.randrange(6)}"
+
+    def _needs_of_row(self, key: str) -> list[str]:
+        """Returns the values of the row that older releases cannot read."""
+        row = self.model.items.get(key, {"status": "status0", "size": 0})
+        needs = [] if row["status"] == "status0" else [row["status"]]
+        return needs if row["size"] is not None else [*needs, f"none{self._releases[-1].optional_since}"]
+
+    # ---- choosing a step ---------------------------------------------------------------------------------------------
+
+    def _choose(self, release: Release) -> Step:
+        rng, key = self._random, self._key()
+        step = Step("", key, {}, copy.deepcopy(self.model), self._needs_of_row(key))
+        if key not in step.model.items:
+            if step.model.items and rng.random() < 0.3:
+                return self._move(step)
+            return self._insert(step, release)
+
+        kinds = RETIRABLE if self.name == "a" else RETIRABLE[:-1]  # one writer owns the fields of the class
+        if (names := release.names(*kinds)) and rng.random() < 0.4:
+            return self._set_added(step, rng.choice(names))
+        return self._change(step, release)
+
+    def _some(self, names: list[str], step: Step) -> dict[str, int]:
+        """Returns values for some of the names, which the step then needs."""
+        values = {name: self._random.randrange(100, 1000) for name in names if self._random.random() < 0.3}
+        step.needs += values
+        return values
+
+    def _insert(self, step: Step, release: Release) -> Step:
+        parts = [{"label": label, **self._some(release.names("detail"), step)} for label in range(2)]
+        row = {"stamp": 0, "status": "status0", "size": 1, "parts": parts, **self._some(release.names("field"), step)}
+        step.model.items[step.key] = row
+
+        module = release.module
+        typed = {"status": module.Status.status0, "parts": [module.Part(**part) for part in parts]}
+        step.command, step.arguments = "insert", {"item": module.Item(**row | typed)}
+        return step
+
+    def _move(self, step: Step) -> Step:
+        source = self._random.choice(sorted(step.model.items))
+        row = step.model.items[step.key] = step.model.items.pop(source)
+        names = [name for record in (row, *row["parts"]) for name in record]
+        step.needs += self._needs_of_row(source) + [name for name in names if name.startswith(RETIRABLE)]
+        step.command, step.arguments = "move", {"source": source}
+        return step
+
+    def _set_added(self, step: Step, name: str) -> Step:
+        row, value = step.model.items[step.key], self._random.choice([number_of(name), self._steps + 1000])
+        if name.startswith("field"):
+            row[name] = value
+        elif name.startswith("detail"):
+            row["parts"][0][name] = value
+        elif name.startswith("table"):
+            step.model.others.setdefault(name, {})[step.key] = value
+        else:
+            step.model.others[name] = value
+        step.command, step.arguments = f"set_{name}", {"value": value}
+        step.needs.append(name)
+        return step
+
+    def _change(self, step: Step, release: Release) -> Step:
+        rng, row = self._random, step.model.items[step.key]
+        step.command = rng.choice(["delete", "stamp", "stamp", "rebuild", "reverse", "set_status", "set_size"])
+        if step.command == "delete":
+            del step.model.items[step.key]
+        elif step.command == "stamp":
+            extra = self._some(release.names("argument"), step)
+            step.arguments = {"amount": rng.randrange(10), **extra}
+            row["stamp"] = step.arguments["amount"] + sum(value - number_of(name) for name, value in extra.items())
+        elif step.command == "rebuild":
+            row["stamp"] = self._steps + 1
+        elif step.command == "reverse":
+            row["parts"].reverse()
+        elif step.command == "set_status":
+            row["status"] = rng.choice(["status0", "status0", *release.names("status")])
+            step.arguments = {"value": release.module.Status(row["status"])}
+            step.needs.append(row["status"])
+        else:
+            row["size"] = None if release.optional_since and rng.random() < 0.3 else rng.randrange(10)
+            step.arguments = {"value": row["size"]}
+            step.needs += [f"none{release.optional_since}"] if row["size"] is None else []
+        return step
