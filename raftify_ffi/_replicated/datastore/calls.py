@@ -17,8 +17,9 @@ from msgspec import Raw, msgpack
 
 from ..._errors import OTHER_RELEASE, RaftError, Refused, ResultLost
 from ..._model.call_format import NOTE_KEY
-from ..codec.compare import identical
+from ..codec.compare import loss
 from ..codec.rows import unconstrained_decoder
+from ..codec.type_info import all_types, constraints
 from ..codec.values import Codec
 from ..definition.methods import Command, Method
 from ..definition.replicated import layout_of
@@ -26,6 +27,7 @@ from ..definition.signature import Signature, other_release
 from .call_conversion import ArgumentConversion, Mismatch, ResultConversion
 from .call_notes import CallerNote, note_of
 from .call_shapes import RESULT_PLACE, Shape, shape_of, shape_of_arguments
+from .encoders import DatastoreResultEncoder
 
 _DECODING_ERRORS: Final = (ValueError, msgspec.MsgspecError)
 _encode: Final = msgpack.Encoder().encode
@@ -103,21 +105,25 @@ class _Result:
 
     def __init__(self, signature: Signature, method: Method[Any, Any, Any]) -> None:
         self._signature, self._method = signature, method
-        self._read_exact, self._write_exact = signature.result, signature._answer
+        self._read_exact = signature.result
+        self._write_exact = DatastoreResultEncoder(signature.result_kind).encode
         self.shape = shape_of(RESULT_PLACE, signature.result_kind.info)
 
         fields = [one for shape in self.shape.within() for record in shape.records for one in record.fields.values()]
         #: Whether the decoder would fill in a missing field, even from a factory.
         self._hides_missing_fields = any(one.make_default is not None for one in fields)
+        self._has_constraints = any(map(constraints, all_types(signature.result_kind.info)))
 
     def write(self, value: Any, state: object) -> bytes:
         try:
             return self._write_exact(value, state)
         except msgspec.ValidationError:
+            if not self._has_constraints:
+                raise
             with suppress(TypeError, *_DECODING_ERRORS):
-                data = self._codec.encode(value)
-                if identical(value, self._read_unconstrained(data)):
-                    return data
+                decoded = self._read_unconstrained(self._codec.encode(value))
+                if not loss(value, decoded):
+                    return self._codec.encode(decoded)
             raise
 
     def read(self, data: bytes) -> Any:
@@ -134,6 +140,8 @@ class _Result:
         try:
             return self._read_exact(converted)
         except msgspec.ValidationError:
+            if not self._has_constraints:
+                raise
             return self._read_unconstrained(converted)
 
     def _unreadable(self, mismatch: Mismatch) -> RaftError:

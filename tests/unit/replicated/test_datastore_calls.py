@@ -51,6 +51,7 @@ def record(kind, *fields, name="Item"):
     return f"{heads[kind]}:\n" + "".join(f"    {field}\n" for field in fields)
 
 
+TIME = "2024-02-29T12:00:00+02:00"
 KINDS = ["dataclass", "model", "struct", "tagged", "array", "tuple"]
 
 
@@ -90,7 +91,8 @@ def test_a_renamed_argument_never_takes_the_value_of_the_old_one():
 )
 @pytest.mark.parametrize("kind", ["dataclass", "model"])
 def test_an_unknown_argument_is_dropped_only_if_it_holds_the_callers_default(parameter, other, kind):
-    new = release(f"extra: {parameter}", record(kind, "size: float = 1"))
+    body = "return repr(sorted(extra) if isinstance(extra, frozenset) else extra)"
+    new = release(f"extra: {parameter}", record(kind, "size: float = 1"), body=body)
 
     assert call(new, release()) == "[]"
     assert "argument `extra`" in refusal_of(new, release(), other)
@@ -296,6 +298,31 @@ def test_a_result_is_not_checked_for_constraints_but_for_its_type():
     tight = release("", tight_record, "Item", "return Item('too long')")
 
     assert call(tight, loose) == call(tight, tight) == tight.Item("too long")
-    wrong = release("", tight_record, "Item", "return Item(5)")
-    with pytest.raises(ApplyError, match="does not match its return annotation"):
-        call(wrong, wrong)
+
+    zoned = release(
+        "", tight_record, "tuple[Item, datetime]", f"return Item('too long'), datetime.fromisoformat({TIME!r})"
+    )
+    assert call(zoned, zoned)[1].isoformat() == TIME
+
+    for result, value in (
+        ("Item", "Item(5)"),
+        ("Annotated[int, Meta(ge=0)]", "'five'"),
+        ("bool", "1"),
+        ("list[float]", "['1.5']"),
+    ):
+        wrong = release("", tight_record, result, f"return {value}")
+        with pytest.raises(ApplyError, match="does not match its return annotation"):
+            call(wrong, wrong)
+
+
+async def test_a_result_has_the_recorded_default_of_an_old_row_and_not_the_callers():
+    def with_fields(*fields):
+        body = "return self.items.setdefault('key', Item('ann'))"
+        return release("", record("dataclass", "name: str", *fields), "Item", body, "items: Table[str, Item]")
+
+    first, second, third = with_fields(), with_fields("nick: str = 'a'"), with_fields("nick: str = 'b'")
+    pair = Pair(first.Desk)
+    pair.call(first.Desk.act)
+    await pair.restart(second.Desk)
+
+    assert pair.call(third.Desk.act) == third.Item("ann", "a")
