@@ -153,6 +153,7 @@ def is_within(expected: Any, found: Any) -> bool:
 
 
 @pytest.mark.deep
+@pytest.mark.hangs_after(1200)
 @pytest.mark.parametrize("seed", [0])
 def test_each_edit_is_deployed_under_load_by_restarting_the_processes(tmp_path, seed):
     for package in ("fastapi", "uvicorn"):
