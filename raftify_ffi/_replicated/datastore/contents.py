@@ -54,6 +54,8 @@ class Contents(Measured):
             if change.is_cleared:
                 table.clear()
             write_rows(table, change.rows)
+            if table.observer is not None:
+                table.observer.flush()
 
         for name, data in entry.fields.items():
             self.set_field(name, data)

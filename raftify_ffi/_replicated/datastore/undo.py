@@ -89,10 +89,16 @@ class UndoLog:
     def roll_back(self, savepoint: Savepoint) -> None:
         """An exception means that the node must stop."""
         length, attributes = savepoint
-        while len(self.tables) > length:
-            writes = self.tables.pop()
-            try:
+        observers = set()
+        try:
+            while len(self.tables) > length:
+                writes = self.tables.pop()
                 writes.undo()
-            except Exception as error:
-                raise LocalFault(f"cannot undo {writes.where}: {error!r}") from error
+                if writes.rows.observer is not None:
+                    observers.add(writes.rows.observer)
+
+            for observer in observers:  # only now, because most writes have cancelled out
+                observer.flush()
+        except Exception as error:
+            raise LocalFault(f"cannot undo {writes.where}: {error!r}") from error
         restore_attributes(self._attributes, attributes)

@@ -52,6 +52,11 @@ def entry_size(key_length: int, value_length: int) -> int:
     return int(_PAGE_FACTOR * (inline + len(_LARGE))) + key_length + value_length + _LARGE_OVERHEAD_BYTES
 
 
+def inline_size(key: bytes, value: bytes) -> float:
+    """Returns exactly what an entry adds to the size of a table, if its value is short and needs no escapes."""
+    return _PAGE_FACTOR * (len(_START) + len(key) + key.count(0) + len(_VALUE) + len(value))
+
+
 class WriteObserver(Protocol):
     """Keeps data that is derived from a table's entries, such as an index."""
 
@@ -63,8 +68,15 @@ class WriteObserver(Protocol):
 
     def before_swap(self, other: ByteTable) -> None: ...
 
+    def flush(self) -> None:
+        """Completes the work that it has postponed. The writer calls this before anyone else may read."""
+
     def accounts(self) -> Iterable[Account]:
         """Returns the accounts of that data. It does not count towards the size of the table."""
+
+    @property
+    def size(self) -> float:
+        """The sum of those accounts after the next flush."""
 
 
 class ByteTable(TableBacked, Account):
@@ -146,14 +158,20 @@ class ByteTable(TableBacked, Account):
         stored = page[at : page.find(_START, at)]
         return self._large[number][key] if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
 
-    def has_prefix(self, prefix: bytes) -> bool:
-        """Returns whether any key starts with `prefix`, which must not be empty. It decodes no page."""
+    def find_prefix(self, prefix: bytes) -> tuple[bytes, bytes] | None:
+        """Returns any one entry whose key starts with `prefix`, which must not be empty. It decodes no page."""
         number, head = bisect_right(self._bounds, prefix), _START + prefix.replace(b"\0", _ZERO)
-        if head in self._pages[number]:
-            return True
-        return (
-            number < len(self._bounds) and self._bounds[number].startswith(prefix) and head in self._pages[number + 1]
-        )
+        at = self._pages[number].rfind(head)
+        if at < 0 and number < len(self._bounds) and self._bounds[number].startswith(prefix):
+            number += 1
+            at = self._pages[number].rfind(head)
+        if at < 0:
+            return None
+
+        page = self._pages[number]
+        key, _, stored = page[at + 2 : page.find(_START, at + 2)].partition(_VALUE)
+        key = key.replace(_ZERO, b"\0")
+        return key, self._large[number][key] if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
 
     def first_key(self) -> bytes | None:
         return _key_of(min(self._pages[0][2:-2].split(_START))) if self._length else None

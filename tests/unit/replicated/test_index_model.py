@@ -16,6 +16,7 @@ import pytest
 from raftify_ffi import Datastore, Index, Refused, Table, Unique, UniqueViolation, command, query
 from raftify_ffi._model.prepare import WAIT
 from raftify_ffi._replicated.datastore import batch
+from raftify_ffi._replicated.datastore.indexes import entries
 from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.table import byte_table
 from raftify_ffi.testing._states import snapshot_of
@@ -283,6 +284,7 @@ def random_command(rng: random.Random, is_unique: bool) -> list[list[Any]]:
 @pytest.fixture
 def model(monkeypatch):
     monkeypatch.setattr(byte_table, "_MAX_PAGE_BYTES", 200)
+    monkeypatch.setattr(entries, "_MAX_LISTED_WRITES", 12)
     monkeypatch.setattr(batch, "MAX_BATCH_SECONDS", 1000)
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
         yield Model(database)

@@ -1,6 +1,7 @@
 """Indexes on a leader and a follower: their size, and what releases, alarms and migrations do to them."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Annotated
@@ -9,12 +10,15 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raftify_ffi import Datastore, Index, QuotaExceeded, Replicated, Table, Timed, Unique, UniqueViolation, command
+from raftify_ffi._apply.faults import LocalFault
 from raftify_ffi._model.prepare import FULL
 from raftify_ffi._replicated.codec import zones
 from raftify_ffi._replicated.datastore.entries import decode_alarm_failure
 from raftify_ffi._replicated.datastore.indexes.entries import IndexEntries
+from raftify_ffi._replicated.datastore.indexes.row_reader import RowReader
 from raftify_ffi._replicated.datastore.machine import new_machine
 from raftify_ffi._replicated.machine import slices
+from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastore_releases import load
 from support.replicated.datastores import Pair, digest_of
@@ -105,12 +109,23 @@ def test_the_leader_predicts_the_growth_of_its_indexes(method):
     assert isinstance(run(size - 10)[0], QuotaExceeded)
 
 
-def test_an_unchanged_value_touches_no_index():
+@pytest.mark.parametrize("record", ["@dataclass\nclass Job:", "class Job(NamedTuple):"])
+def test_an_unchanged_value_touches_no_index(record):
+    app = release("rank: int", record=record)
+    pair = Pair(app.Queue)
+    pair.call(app.Queue.put, 1, app.Job("a", 1))
+    (index,) = pair.leader.state.jobs._data.observer.accounts()
+    before = index.write_count
+    pair.call(app.Queue.put, 1, app.Job("a", 2))
+    assert index.write_count == before
+
+
+def test_a_batch_without_lookups_touches_no_index():
     pair = Pair(Indexed)
     pair.call(Plain.put, 1, "ann")
     indexes = pair.leader.state.users._data.observer.accounts()
     before = [index.write_count for index in indexes]
-    pair.call(Plain.put, 1, "ann", "a note")
+    pair.prepare(pair.encode(Plain.put, 2, "bob"), pair.encode(Plain.put, 1, "cy"), pair.encode(Plain.remove, 2))
     assert [index.write_count for index in indexes] == before
 
 
@@ -144,14 +159,18 @@ def test_a_row_that_cannot_be_indexed_fails_only_the_lookups_of_that_index(monke
     assert list(users.by("seen").scan_keys()) == [7]
 
 
-@pytest.mark.parametrize("method", ["_add", "_remove"])
-def test_an_undo_repairs_an_index_whose_update_was_interrupted(monkeypatch, method):
+@pytest.mark.parametrize(
+    ("owner", "method"), [(IndexEntries, "update"), (ByteTable, "pop"), (ByteTable, "find_prefix")]
+)
+def test_an_undo_repairs_an_index_whose_update_was_interrupted(monkeypatch, owner, method):
     class Twice(Indexed, name="Desk"):
         @command
         def rename(self) -> None:
             self.users[0] = User("first")
-            monkeypatch.setattr(IndexEntries, method, overflow)
+            self.users.by("email").count()
+            monkeypatch.setattr(owner, method, overflow)
             self.users[0] = User("second")
+            self.users.by("email").count()
 
     def overflow(*_):
         monkeypatch.undo()
@@ -164,6 +183,23 @@ def test_an_undo_repairs_an_index_whose_update_was_interrupted(monkeypatch, meth
     assert emails(pair.leader) == ["user-0", "user-1"]
 
 
+def test_a_leader_stops_if_an_index_runs_out_of_memory_halfway(monkeypatch):
+    class Careless(Indexed, name="Desk"):
+        @command
+        def run(self) -> None:
+            self.users.update({key: User(f"user-{key}") for key in range(200)})
+            with monkeypatch.context() as patch, suppress(MemoryError):
+                patch.setattr(ByteTable, "_split", out_of_memory)
+                self.users.by("email").count()
+
+    def out_of_memory(*_):
+        raise MemoryError
+
+    pair = Pair(Careless)
+    with pytest.raises(LocalFault, match=r"cannot undo Careless\.run"):
+        pair.call(Careless.run)
+
+
 async def test_a_restore_builds_indexes_in_slices_and_keeps_the_old_state_meanwhile(monkeypatch):
     source, pair = Pair(Plain), Pair(Indexed)
     source.call(Plain.fill, 500)
@@ -171,8 +207,8 @@ async def test_a_restore_builds_indexes_in_slices_and_keeps_the_old_state_meanwh
     monkeypatch.setattr(slices, "SLICE_S", 0)
 
     updates, seen = [], set()
-    update = IndexEntries.update
-    monkeypatch.setattr(IndexEntries, "update", lambda *arguments: updates.append(update(*arguments)))
+    read = RowReader.read
+    monkeypatch.setattr(RowReader, "read", lambda *arguments: updates.append(None) or read(*arguments))
     restore = asyncio.ensure_future(pair.follower.restore_chunks(chunks_of(source.leader)))
     while not restore.done():
         assert emails(pair.follower) == ["old"] or len(updates) == 1000
@@ -202,6 +238,12 @@ class Queue(Datastore):
     @command
     def put(self, key: int, job: Job, table: str = "jobs") -> None:
         getattr(self, table)[key] = job
+
+    @command
+    def rename(self, old: str, new: str) -> int:
+        for _, job in self.jobs.by("name").scan(prefix=(old,)):
+            job.name = new
+        return self.jobs.by("name").count(prefix=(new,))
 """
     return load(source)
 
@@ -233,6 +275,17 @@ async def test_an_older_release_indexes_values_that_it_cannot_read():
     by_state = pair.state.jobs.by("state")
     assert list(by_state.scan_keys()) == [2, 1, 0]
     assert list(by_state.scan(prefix=("open",))) == [(0, old.Job("job"))]
+
+
+async def test_a_row_that_is_stored_for_a_lookup_keeps_its_unknown_fields():
+    old, new = release(), release("rank: int = 0")
+    pair = Pair(new.Queue)
+    pair.call(new.Queue.put, 1, new.Job("a", rank=5))
+    await pair.restart(old.Queue)
+    assert pair.call(old.Queue.rename, "a", "b") == 1
+
+    await pair.restart(new.Queue)
+    assert list(pair.state.jobs.by("name").scan("b")) == [(1, new.Job("b", rank=5))]
 
 
 async def test_an_added_table_has_its_indexes_and_counts_towards_the_size():

@@ -36,8 +36,8 @@ class DeclaredIndexes:
         self.markers = markers
         records = [one for one in flattened(row) if not isinstance(one, seen.NoneType)]
         members = members_of(row)
-        #: Whether a row may be a dict, whose fields are not attributes.
-        self._has_dicts = any(isinstance(one, seen.TypedDictType) for one in records)
+        #: Whether the fields of every row are attributes.
+        self._has_attributes = not any(isinstance(one, (seen.TypedDictType, seen.NoneType)) for one in flattened(row))
 
         #: The name under which each indexed field is stored.
         self._stored_names: dict[str, str] = {}
@@ -76,7 +76,7 @@ class DeclaredIndexes:
     def view(self, table: Table[Any, Any], fields: tuple[str, ...]) -> TableIndexView:
         for marker in self.markers:
             if marker.fields == fields:
-                return TableIndexView(table, self.of(table._data), fields, self._has_dicts)
+                return TableIndexView(table, self.of(table._data), fields, self._has_attributes)
 
         declared = " or ".join(f"by({quoted(marker.fields)})" for marker in self.markers)
         raise TypeError(
@@ -86,15 +86,19 @@ class DeclaredIndexes:
 
     def check_unique(self, changes: Changes, name: str) -> None:
         table = changes.state.__dict__[name]
-        if self._has_unique and (table is not changes.fields.get(name) or id(table) in changes._tables):
-            check_transaction(changes, name, table.declared.indexes.of(table._data))
+        is_used = id(table) in changes._tables or table is not changes.fields[name]
+        if not (self._has_unique and is_used):
+            return
+        indexes = table._data.observer or table.declared.indexes.of(table._data)
+        if with_duplicates := indexes.with_duplicates():
+            check_transaction(changes, name, with_duplicates)
 
 
 def _stored_name(where: str, records: list[Any], name: str) -> str:
     if not records or not all(hasattr(one, "fields") for one in records):
         raise TypeError(f"{where} needs rows with named fields; store a dataclass, a model or another record")
 
-    stored = set()
+    stored: set[str] = set()
     for record in records:
         names = {field.name: field.encode_name for field in record.fields}
         if name not in names:
@@ -123,7 +127,7 @@ def reject_indexes_in_records(where: str, row: seen.Type) -> None:
     for record in flattened(row):
         hints: dict[str, Any] = {}
         if hasattr(record, "fields"):
-            with suppress(NameError, TypeError):  # the class may refer to local names
+            with suppress(Exception):  # the class may refer to local names, which the codec has resolved
                 hints = typing.get_type_hints(class_of(record), include_extras=True)
         for name, hint in hints.items():
             reject_misplaced_index(f"{where}: {class_of(record).__name__}.{name}", hint)

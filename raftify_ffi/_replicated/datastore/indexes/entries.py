@@ -1,19 +1,24 @@
-"""The entries of a table's indexes. They follow every write to its rows, so undoing a write also undoes them."""
+"""The entries of a table's indexes. They learn of every write to its rows, including those of an undo."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from operator import attrgetter
+from typing import Final, NamedTuple
 
-import msgspec
-
-from ...table.byte_table import ByteTable
-from .row_reader import RowReader
+from ...table.byte_table import ByteTable, inline_size
+from .row_reader import ROW_ERRORS, RowReader
 
 _ROWS_PER_STEP: Final = 64
-#: What a row raises if it does not have its recorded type, or if this machine lacks its time zone.
-_ROW_ERRORS: Final = (TypeError, ValueError, AttributeError, ArithmeticError, msgspec.MsgspecError)
+#: The list keeps the old rows in memory.
+_MAX_LISTED_WRITES: Final = 4096
+
+_size_of: Final = attrgetter("size")
+_duplicates_of: Final = attrgetter("duplicates")
+
+#: A key, its old row and its new one. None stands for a missing row.
+_Write = tuple[bytes, bytes | None, bytes | None]
 
 
 class IndexDefinition(NamedTuple):
@@ -39,60 +44,51 @@ class IndexEntries:
         for entry, key_length in self.entries.scan(start, stop, reverse):
             yield entry, entry[len(entry) - int(key_length) :]
 
-    def unique_value(self, row: bytes | None) -> bytes | None:
-        """Returns the encoded values of a row, or None if they cannot be a duplicate."""
+    def key_with(self, value: bytes) -> bytes | None:
+        """Returns the key of any one row that has these encoded values."""
+        if (found := self.entries.find_prefix(value)) is None:
+            return None
+        entry, _ = found
+        return entry[len(value) :]
+
+    def is_shared(self, value: bytes) -> bool:
+        """Returns whether several rows have these encoded values in a unique index."""
+        return self.duplicates > 0 and len(list(islice(self.entries.scan_prefix(value), 2))) > 1
+
+    def value_of(self, row: bytes | None) -> tuple[bytes | None, bool]:
+        """Returns the encoded values of a row, or None if it has no entry, and whether they must be unique."""
         if row is None:
-            return None
-        reader = self.definition.reader
+            return None, False
         try:
-            stored = reader.read(row)
-            return None if None in stored else reader.encode(stored)
-        except _ROW_ERRORS:
-            return None
+            value, has_none = self.definition.reader.read(row)
+        except ROW_ERRORS:
+            return None, False
+        return value, self.definition.is_unique and not has_none
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """None stands for a missing row. It is safe to repeat a call that has been interrupted."""
-        reader = self.definition.reader
-        has_failed = self.failures.pop(key, None) is not None
-
-        try:
-            before = None if old is None else reader.read(old)
-        except _ROW_ERRORS:
-            before = None
-
-        try:
-            after = None if new is None else reader.read(new)
-            if after == before and not has_failed:
+        if old is not None:
+            if new is not None and self.definition.reader.have_same_values(old, new):
                 return
-            value = b"" if after is None else reader.encode(after)
-        except _ROW_ERRORS as error:
+            self._remove(key, old)
+        if new is None:
+            return
+
+        _, is_unique, reader = self.definition
+        try:
+            value, has_none = reader.read(new)
+        except ROW_ERRORS as error:
             self.failures[key] = str(error)
-            after, value = None, b""
-
-        if before is not None:
-            self._remove(key, before)
-        if after is not None:
-            self._add(key, after, value)
-
-    def _add(self, key: bytes, stored: tuple[Any, ...], value: bytes) -> None:
-        is_duplicate = self._is_taken(stored, value)
+            return
+        is_duplicate = is_unique and not has_none and self.entries.find_prefix(value) is not None
         if self.entries.put(value + key, b"%d" % len(key)) is None:
             self.duplicates += is_duplicate
 
-    def _remove(self, key: bytes, stored: tuple[Any, ...]) -> None:
-        try:
-            value = self.definition.reader.encode(stored)
-        except _ROW_ERRORS:
-            return  # it has no entry
-        if self.entries.pop(value + key) is not None and self.duplicates:
-            self.duplicates -= self._is_taken(stored, value)
-
-    def _is_taken(self, stored: tuple[Any, ...], value: bytes) -> bool:
-        return self.definition.is_unique and None not in stored and self.entries.has_prefix(value)
-
-    def clear(self) -> None:
-        self.entries.clear()
-        self.duplicates, self.failures = 0, {}
+    def _remove(self, key: bytes, row: bytes) -> None:
+        self.failures.pop(key, None)
+        value, is_unique = self.value_of(row)
+        if value is not None and self.entries.pop(value + key) is not None and is_unique and self.duplicates:
+            self.duplicates -= self.entries.find_prefix(value) is not None
 
     def swap(self, other: IndexEntries) -> None:
         self.entries.swap(other.entries)
@@ -101,7 +97,9 @@ class IndexEntries:
 
     def build(self, rows: ByteTable) -> Iterator[None]:
         """Works in short steps, between which the rows must not change."""
-        self.clear()
+        self.entries.clear()
+        self.duplicates, self.failures = 0, {}
+
         remaining = rows.scan()
         while some := list(islice(remaining, _ROWS_PER_STEP)):
             for key, row in some:
@@ -110,45 +108,130 @@ class IndexEntries:
 
 
 class TableIndexes:
-    """The indexes of one table, as the `WriteObserver` of its rows. Use `attach_indexes` to create them."""
+    """The indexes of one table, as the `WriteObserver` of its rows. Use `attach_indexes` to create them.
+
+    Writes are only listed until `flush`. So those that the leader undoes at the end of a batch rarely reach an index.
+    """
 
     def __init__(self, definitions: Iterable[IndexDefinition]) -> None:
         self.by_fields = {definition.fields: IndexEntries(definition) for definition in definitions}
-        #: The writes that an exception, such as `RecursionError`, has interrupted. The undo that follows completes them.
-        self._unfinished: list[tuple[bytes, bytes | None, bytes | None]] = []
+        self._indexes = tuple(self.by_fields.values())
+        self._accounts = [index.entries for index in self._indexes]
+
+        self._writes: list[_Write] = []
+        #: The writes of the running flush. They stay here if an exception, such as `RecursionError`, interrupts it.
+        self._flushing: list[_Write] = []
+
+        #: What the first `_previewed` writes will do: the bytes that they add, the unique values that they give to rows,
+        #: and whether any of those may be taken.
+        self._previewed = 0
+        self._growth = 0.0
+        self._given: set[tuple[IndexEntries, bytes]] = set()
+        self._may_add_duplicate = False
 
     def accounts(self) -> list[ByteTable]:
-        return [index.entries for index in self.by_fields.values()]
+        return self._accounts
 
     def after_write(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
-        self._unfinished.append((key, old, new))
-        self.finish_writes()
-
-    def finish_writes(self) -> None:
-        unfinished = self._unfinished
-        while unfinished:
-            for index in self.by_fields.values():
-                index.update(*unfinished[0])
-            del unfinished[0]
+        self._writes.append((key, old, new))
+        if len(self._writes) > _MAX_LISTED_WRITES:
+            self.flush()
 
     def after_reset(self, rows: ByteTable) -> None:
-        self._unfinished.clear()
-        for index in self.by_fields.values():
+        self._flushing = []
+        self._forget_writes()
+        for index in self._indexes:
             for _ in index.build(rows):
                 pass
 
     def before_swap(self, other: ByteTable) -> None:
         """The objects stay with their table, because scans and the ledger refer to them."""
-        theirs = indexes_of(other, [index.definition for index in self.by_fields.values()])
-        self.finish_writes()
+        theirs = indexes_of(other, [index.definition for index in self._indexes])
+        self.flush()
+        theirs.flush()
         for fields, index in self.by_fields.items():
             index.swap(theirs.by_fields[fields])
 
+    # ---- updating ----------------------------------------------------------------------------------------------------
+
+    def flush(self) -> None:
+        """Brings every index up to date."""
+        if self._flushing:
+            if any(entries.is_damaged for entries in self._accounts):
+                raise MemoryError("a write to an index ran out of memory halfway")
+            self._finish_flush()
+
+        if writes := self._writes:
+            self._flushing = writes if len(writes) == 1 else _combined(writes)
+            self._forget_writes()
+            self._finish_flush()
+
+    def _finish_flush(self) -> None:
+        for key, old, new in self._flushing:
+            for index in self._indexes:
+                index.update(key, old, new)
+        self._flushing = []
+
+    def _forget_writes(self) -> None:
+        self._writes = []
+        if self._previewed:
+            self._previewed, self._growth, self._given, self._may_add_duplicate = 0, 0.0, set(), False
+
+    # ---- what a flush would do ---------------------------------------------------------------------------------------
+
+    @property
+    def size(self) -> float:
+        if self._flushing or self._previewed < len(self._writes):
+            self._preview()
+        total: float = sum(map(_size_of, self._accounts))
+        return total + self._growth
+
+    def with_duplicates(self) -> list[IndexEntries]:
+        """Returns the unique indexes that have duplicates. It flushes only if there may be any."""
+        self._preview()
+        if not self._may_add_duplicate and not any(map(_duplicates_of, self._indexes)):
+            return []
+        self.flush()
+        return [index for index in self._indexes if index.duplicates]
+
+    def _preview(self) -> None:
+        if self._flushing:
+            self.flush()
+
+        for key, old, new in self._writes[self._previewed :]:
+            growth = 0.0
+            for index in self._indexes:
+                growth += self._preview_write(index, key, old, new)
+            self._growth += growth
+            self._previewed += 1
+
+    def _preview_write(self, index: IndexEntries, key: bytes, old: bytes | None, new: bytes | None) -> float:
+        """Returns the bytes that it adds to the index."""
+        growth, key_length = 0.0, b"%d" % len(key)
+        if old is not None:
+            if new is not None and index.definition.reader.have_same_values(old, new):
+                return 0.0
+            value, _ = index.value_of(old)
+            growth = 0.0 if value is None else -inline_size(value + key, key_length)
+
+        value, is_unique = index.value_of(new)
+        if value is None:
+            return growth
+        if is_unique:
+            self._may_add_duplicate |= (index, value) in self._given or index.entries.find_prefix(value) is not None
+            self._given.add((index, value))
+        return growth + inline_size(value + key, key_length)
+
+
+def _combined(writes: list[_Write]) -> list[_Write]:
+    """Returns one write for each row that has changed."""
+    first = {key: old for key, old, _ in reversed(writes)}
+    last = {key: new for key, _, new in writes}
+    return [(key, first[key], new) for key, new in last.items() if new != first[key]]
+
 
 def size_with_indexes(rows: ByteTable) -> float:
-    if rows.observer is None:
-        return rows.size
-    return rows.size + sum([account.size for account in rows.observer.accounts()])
+    return rows.size if rows.observer is None else rows.size + rows.observer.size
 
 
 def attach_indexes(rows: ByteTable, definitions: list[IndexDefinition]) -> Iterator[None]:
@@ -158,6 +241,7 @@ def attach_indexes(rows: ByteTable, definitions: list[IndexDefinition]) -> Itera
     """
     indexes = rows.observer
     if isinstance(indexes, TableIndexes):
+        indexes.flush()
         for definition in definitions:
             index = indexes.by_fields[definition.fields]
             previous, index.definition = index.definition, definition

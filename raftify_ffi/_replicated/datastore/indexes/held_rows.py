@@ -6,60 +6,50 @@ in the index's fields with those that the previous lookup has seen. Those object
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from itertools import compress, count, repeat
-from operator import is_not
-from typing import Any
+from collections.abc import Callable
+from functools import partial
+from itertools import compress, count, islice, repeat
+from operator import attrgetter, is_not, itemgetter
+from typing import Any, Final
 
 from ...table.changes import _TableChanges
 from .entries import IndexDefinition
+from .row_reader import ROW_ERRORS
+
+#: Differs from the value of every field.
+_UNSEEN: Final = object()
 
 
 class HeldRows:
     """Watches the fields of one index, in the mutable rows that a transaction holds of one table."""
 
-    def __init__(self, writes: _TableChanges, definition: IndexDefinition, has_dicts: bool) -> None:
+    def __init__(self, writes: _TableChanges, definition: IndexDefinition, has_attributes: bool) -> None:
         self._writes = writes
-        self._definition = definition
-        self._get_field: Callable[[Any, str, None], Any] = _get_item_or_attribute if has_dicts else getattr
+        self._reader = definition.reader
+        self._getters: list[Callable[[Any], Any]] = [
+            attrgetter(name) if has_attributes else partial(_item_or_attribute, name) for name in definition.fields
+        ]
 
-        #: What the previous lookup has seen: the keys, their items in `held`, the rows, and the values of each field. An
-        #: item is replaced whenever its row is stored.
-        self._keys: list[bytes] = []
+        #: What the previous lookup has seen, in the order of `held`: its items, their rows, and the values of each field.
+        #: An item is replaced whenever its row is stored.
         self._items: list[Any] = []
         self._rows: list[Any] = []
         self._columns: list[list[Any]] = [[] for _ in definition.fields]
 
     def store_changed(self) -> None:
         """Raises `TypeError` if such a row is invalid."""
-        self._align()
-        for position in sorted(set(self._changed_positions())):
-            key = self._keys[position]
-            self.store_if_changed(key)
+        held = self._writes.held
+        if len(held) < len(self._items) or any(map(is_not, held.values(), self._items)):
+            self._realign()
 
-            item = self._items[position] = self._writes.held[key]
-            row = self._rows[position] = item[0]
-            for name, column in zip(self._definition.fields, self._columns):
-                column[position] = self._get_field(row, name, None)
+        if changed := self._changed_positions():
+            keys = list(held)
+            for position in changed:
+                self._store_and_note(position, keys[position])
 
-    def _align(self) -> None:
-        """Gives the lists the order of `held`, with None for the rows that are new."""
-        keys, lists = list(self._writes.held), (self._items, self._rows, *self._columns)
-        if keys[: len(self._keys)] == self._keys:
-            for seen in lists:
-                seen += [None] * (len(keys) - len(seen))
-        else:
-            old_positions = dict(zip(self._keys, count()))
-            positions = list(map(old_positions.get, keys, repeat(len(self._keys))))
-            for seen in lists:
-                seen[:] = map([*seen, None].__getitem__, positions)
-        self._keys = keys
-
-    def _changed_positions(self) -> Iterator[int]:
-        yield from compress(count(), map(is_not, self._writes.held.values(), self._items))
-        for name, column in zip(self._definition.fields, self._columns):
-            current = map(self._get_field, self._rows, repeat(name), repeat(None))
-            yield from compress(count(), map(is_not, current, column))
+        new_keys = list(islice(reversed(held), len(held) - len(self._items)))
+        for key in reversed(new_keys):
+            self._store_and_note(len(self._items), key)
 
     def store_if_changed(self, key: bytes) -> bool:
         """Returns whether the row may have moved within the index."""
@@ -70,13 +60,38 @@ class HeldRows:
         return True
 
     def _is_unchanged(self, row: Any, data: bytes) -> bool:
-        fields, _, reader = self._definition
         try:
-            current = [codec.encode(self._get_field(row, name, None)) for codec, name in zip(reader.codecs, fields)]
-            return b"".join(current) == reader.encode(reader.read(data))
-        except (TypeError, ValueError, ArithmeticError):
+            current = [codec.encode(get(row)) for codec, get in zip(self._reader.codecs, self._getters)]
+            return b"".join(current) == self._reader.read(data)[0]
+        except ROW_ERRORS:
             return False  # storing it converts the value, or says what is wrong with it
 
+    def _changed_positions(self) -> list[int]:
+        found: list[int] = []
+        for get, column in zip(self._getters, self._columns):
+            found += compress(count(), map(is_not, map(get, self._rows), column))
+        return found
 
-def _get_item_or_attribute(row: Any, name: str, default: None) -> Any:
-    return row.get(name, default) if isinstance(row, dict) else getattr(row, name, default)
+    def _store_and_note(self, position: int, key: bytes) -> None:
+        """The position may be the first unused one."""
+        self.store_if_changed(key)
+        item = self._writes.held[key]
+        row, place = item[0], slice(position, position + 1)
+        values = [get(row) for get in self._getters]
+        self._items[place], self._rows[place] = (item,), (row,)
+        for column, value in zip(self._columns, values):
+            column[place] = (value,)
+
+    def _realign(self) -> None:
+        """Follows the rows that have been deleted, assigned or stored since. The latter two then count as changed."""
+        items = list(self._writes.held.values())
+        unseen = len(self._items)
+        old_positions = dict(zip(map(id, self._items), count()))
+        positions = list(map(old_positions.get, map(id, items), repeat(unseen)))
+
+        self._items, self._rows = items, list(map(itemgetter(0), items))
+        self._columns = [list(map([*column, _UNSEEN].__getitem__, positions)) for column in self._columns]
+
+
+def _item_or_attribute(name: str, row: Any) -> Any:
+    return row.get(name) if isinstance(row, dict) else getattr(row, name, None)

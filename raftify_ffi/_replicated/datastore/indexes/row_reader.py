@@ -5,13 +5,16 @@ from __future__ import annotations
 import functools
 import operator
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from msgspec import msgpack
 
 from ..schema import NONE, Field, Member
-from .values import value_codec
+from .values import ENCODED_NONE, value_codec
+
+#: What reading a row raises if it does not have its recorded type, or if this machine lacks its time zone.
+ROW_ERRORS: Final = (TypeError, ValueError, AttributeError, ArithmeticError, msgspec.MsgspecError)
 
 
 class RowReader:
@@ -23,8 +26,7 @@ class RowReader:
     def __init__(self, row: list[Member], names: Sequence[str]) -> None:
         records = [member for member in row if member.kind != NONE]
         self.codecs = [value_codec(field_type(records, name)) for name in names]
-        self._encoders = [codec.encode_stored for codec in self.codecs]
-        self._nones = (None,) * len(names)
+        self._encoders = [(_attribute(number), codec.encode_stored) for number, codec in enumerate(self.codecs)]
 
         structs = [_struct_for(record, names) for record in records]
         self._decode = msgpack.Decoder(functools.reduce(operator.or_, structs) | None).decode
@@ -33,17 +35,24 @@ class RowReader:
         #: Readers for which this is equal give each row the same bytes.
         self.signature = [codec.name for codec in self.codecs], [_places_in(record, names) for record in records]
 
-    def read(self, row: bytes) -> tuple[Any, ...]:
-        """Returns the values as they are stored. A missing one is its recorded default."""
+    def read(self, row: bytes) -> tuple[bytes, bool]:
+        """Returns the encoded values, and whether any is None. A missing one is its recorded default."""
         record = self._decode(row)
-        if record is None:
-            return self._nones
-        values = self._get_values(record)
-        return (values,) if len(self._nones) == 1 else values
+        encoded, has_none = b"", False
+        for attribute, encode in self._encoders:
+            value = getattr(record, attribute, None)  # the whole row may be None
+            if value is None:
+                encoded, has_none = encoded + ENCODED_NONE, True
+            else:
+                encoded += encode(value)
+        return encoded, has_none
 
-    def encode(self, stored: tuple[Any, ...]) -> bytes:
-        """Encodes a result of `read`."""
-        return b"".join([encode(value) for encode, value in zip(self._encoders, stored)])
+    def have_same_values(self, row: bytes, other: bytes) -> bool:
+        """This is faster than `read`, but may return False for equal values."""
+        try:
+            return bool(self._get_values(self._decode(row)) == self._get_values(self._decode(other)))
+        except ROW_ERRORS:
+            return False
 
 
 def field_type(records: list[Member], name: str) -> list[Member]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from ...._errors import UniqueViolation
-from ...table.byte_table import ByteTable, end_of_prefix
+from ...table.byte_table import ByteTable
 from ...table.changes import Changes
 from .entries import IndexEntries, TableIndexes
 
@@ -13,36 +13,27 @@ from .entries import IndexEntries, TableIndexes
 def check_unique(
     where: str,
     rows: ByteTable,
-    indexes: TableIndexes,
+    with_duplicates: list[IndexEntries],
     keys: Iterable[bytes],
     row_before: Callable[[bytes], bytes | None],
 ) -> None:
     """Raises `UniqueViolation` if a command has given a row a value that another row has too.
 
-    `keys` must include all that it has written. `row_before` returns a row as it was before the command.
+    `with_duplicates` comes from `TableIndexes`. `keys` must include all that the command has written. `row_before` returns
+    a row as it was before the command.
     """
-    indexes.finish_writes()
-    with_duplicates = [index for index in indexes.by_fields.values() if index.duplicates]
-    if not with_duplicates:
-        return
-
     for key in keys:
         row, before = rows.get(key), row_before(key)
-        if row == before:
-            continue
-        for index in with_duplicates:
-            value = index.unique_value(row)
-            if value is not None and value != index.unique_value(before) and _is_shared(index, value):
+        for index in with_duplicates if row != before else ():
+            value, is_unique = index.value_of(row)
+            if value is None or not is_unique or value == index.value_of(before)[0]:
+                continue
+            if index.is_shared(value):
                 text = f"another row of {where} has the same {_listed(index)}, which must be unique; use another value"
                 raise violation(text, where, index)
 
 
-def _is_shared(index: IndexEntries, value: bytes) -> bool:
-    holders = index.scan(value, end_of_prefix(value))
-    return next(holders, None) is not None and next(holders, None) is not None
-
-
-def check_transaction(changes: Changes, name: str, indexes: TableIndexes) -> None:
+def check_transaction(changes: Changes, name: str, with_duplicates: list[IndexEntries]) -> None:
     """Checks the table in this field, whose changed rows must have been stored."""
     table, old = changes.state.__dict__[name], changes.fields[name]
     writes = changes._tables.get(id(old))
@@ -58,7 +49,7 @@ def check_transaction(changes: Changes, name: str, indexes: TableIndexes) -> Non
         keys = writes.previous
     else:
         keys = (key for key, _ in table._data.scan())
-    check_unique(table.declared.where, table._data, indexes, keys, row_before)
+    check_unique(table.declared.where, table._data, with_duplicates, keys, row_before)
 
 
 def violation(text: str, where: str, index: IndexEntries) -> UniqueViolation:

@@ -22,7 +22,7 @@ from ...table.keys import encode_float, encode_item, encode_text
 from ..schema import NONE, VALUES, Member, type_text
 
 #: The first byte of each value.
-_NONE: Final = b"\1"
+ENCODED_NONE: Final = b"\1"
 _NEGATIVE_INFINITY: Final = b"\2"
 _NEGATIVE: Final = b"\3"
 _ZERO: Final = b"\4"
@@ -46,11 +46,9 @@ _NUMBERS: Final = {"int": int, "float": float, "Decimal": Decimal}
 
 
 class ValueCodec(NamedTuple):
-    """Both functions also take None, which a later release may add to the type."""
-
-    #: Takes a value that has been decoded from a row without its type.
+    #: Takes a value other than None that has been decoded from a row without its type.
     encode_stored: Callable[[Any], bytes]
-    #: Takes a value of the application. Raises `TypeError` for one of another type.
+    #: Takes None or a value of the application. Raises `TypeError` for one of another type.
     encode: Callable[[Any], bytes]
     #: Codecs with the same name give a value the same bytes.
     name: str
@@ -76,28 +74,24 @@ def _codec(
     classes: tuple[type, ...],
     to_stored: Callable[[Any], Any] = lambda value: value,
 ) -> ValueCodec:
-    def encode_stored(value: Any) -> bytes:
-        return _NONE if value is None else encode_value(value)
-
     def encode(value: Any) -> bytes:
         if value is None:
-            return _NONE
+            return ENCODED_NONE
         if not isinstance(value, classes):
             raise TypeError(f"expected {name}, got {type(value).__name__}")
         return encode_value(to_stored(value))
 
-    return ValueCodec(encode_stored, encode, name)
+    return ValueCodec(encode_value, encode, name)
 
 
 def _tuple_codec(items: list[ValueCodec]) -> ValueCodec:
     def encode_stored(values: Any) -> bytes:
-        if values is None:
-            return _NONE
-        return _ORDINARY + b"".join([codec.encode_stored(one) for codec, one in zip(items, values, strict=True)])
+        pairs = zip(items, values, strict=True)
+        return _ORDINARY + b"".join([ENCODED_NONE if one is None else codec.encode_stored(one) for codec, one in pairs])
 
     def encode(values: Any) -> bytes:
         if values is None:
-            return _NONE
+            return ENCODED_NONE
         if not isinstance(values, tuple) or len(values) != len(items):
             raise TypeError(f"expected a tuple of {len(items)} items")
         return _ORDINARY + b"".join([codec.encode(one) for codec, one in zip(items, values)])

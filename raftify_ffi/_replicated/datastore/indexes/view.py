@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Any
 
 from ...context import RUNNING
@@ -17,14 +16,16 @@ from .unique import existing_duplicates
 
 
 class TableIndexView(IndexView[Any, Any]):
-    __slots__ = ("_fields", "_has_dicts", "_index", "_indexes", "_table")
+    __slots__ = ("_fields", "_has_attributes", "_index", "_indexes", "_table")
 
-    def __init__(self, table: Table[Any, Any], indexes: TableIndexes, fields: tuple[str, ...], has_dicts: bool) -> None:
+    def __init__(
+        self, table: Table[Any, Any], indexes: TableIndexes, fields: tuple[str, ...], has_attributes: bool
+    ) -> None:
         self._table = table
         self._indexes = indexes
         self._index = indexes.by_fields[fields]
         self._fields = fields
-        self._has_dicts = has_dicts
+        self._has_attributes = has_attributes
 
     def __repr__(self) -> str:
         return f"{self._table._type.where}.by({quoted(self._fields)})"
@@ -38,14 +39,14 @@ class TableIndexView(IndexView[Any, Any]):
         if len(values) != len(self._fields):
             raise TypeError(f"{self!r}.get takes one argument for each field, but got {len(values)}")
         value = self._encode("value", values)
-        if any(one is None for one in values):
+        if None in values:
             return None
 
         self._catch_up()
-        found = list(islice(self._index.scan(value, end_of_prefix(value)), 2))
-        if len(found) > 1:
+        if self._index.is_shared(value):
             raise existing_duplicates(self._table._type.where, self._index)
-        return self._row(found[0][1]) if found else None
+        key = self._index.key_with(value)
+        return None if key is None else self._row(key)
 
     def scan(
         self,
@@ -129,15 +130,20 @@ class TableIndexView(IndexView[Any, Any]):
 
     def _catch_up(self) -> None:
         """Makes the index complete, or raises."""
-        if RUNNING.changes is not None:
-            self._indexes.finish_writes()
-            if (held := self._held_rows()) is not None:
-                held.store_changed()
+        if (held := self._held_rows()) is not None:
+            held.store_changed()
+        self._flush()
 
         if failures := self._index.failures:
             key = min(failures)
             row = self._table._type.where + self._table.label(key)
             raise ValueError(f"{self!r} cannot index {row}: {failures[key]}. Fix that, or replace or delete the row")
+
+    def _flush(self) -> None:
+        """A node flushes before anyone reads. An abandoned query may still be running, and must not write."""
+        is_on_node = type(self._table) is not Table
+        if RUNNING.changes is not None or not is_on_node:
+            self._indexes.flush()
 
     def _held_rows(self) -> HeldRows | None:
         """Returns None unless this thread's transaction holds rows of the table that it can change in place."""
@@ -148,11 +154,10 @@ class TableIndexView(IndexView[Any, Any]):
 
         if changes.watched_rows is None:
             changes.watched_rows = {}
-        if (held := changes.watched_rows.get((writes, self._fields))) is None:
-            held = changes.watched_rows[writes, self._fields] = HeldRows(
-                writes, self._index.definition, self._has_dicts
-            )
-        return held
+        watched: dict[Any, HeldRows] = changes.watched_rows
+        if (writes, self._fields) not in watched:
+            watched[writes, self._fields] = HeldRows(writes, self._index.definition, self._has_attributes)
+        return watched[writes, self._fields]
 
     def _keys(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[bytes]:
         self._catch_up()
@@ -162,13 +167,19 @@ class TableIndexView(IndexView[Any, Any]):
 
         yielded = set()
         for entry, key in self._index.scan(low, high, reverse):
-            if key in yielded:
+            if key in yielded or self._has_moved(entry, key):
                 continue
-            held = self._held_rows()
-            if held is not None and held.store_if_changed(key) and self._index.entries.get(entry) is None:
-                continue  # the loop has changed this row, so the scan meets it at its new place, if at all
             yielded.add(key)
             yield key
+            self._flush()
+
+    def _has_moved(self, entry: bytes, key: bytes) -> bool:
+        """If the loop has changed a row in place, the scan meets it at its new position, or not at all."""
+        held = self._held_rows()
+        if held is None or not held.store_if_changed(key):
+            return False
+        self._flush()
+        return self._index.entries.get(entry) is None
 
     def _row(self, key: bytes) -> Any:
         table = self._table
