@@ -16,9 +16,11 @@
   writes. `unknown_value.py`: the errors.
 - `constraints.py`: the values that break a tighter constraint. `field_checks.py`: the check of an assigned field.
   `encoders.py`: defaults that only a class holds, and enums with `_missing_`.
+- `indexes/`: the indexes of tables. `index_building.py`: builds them for a node's contents.
 - `versions.py`: the hashes of versions. `migration.py`: stores the result of a migration.
 - `binding.py`: lets the application's object read that state, and rejects writes outside of commands.
 - `machine.py`: the store that joins these parts.
 
-Applying, snapshots, digests and sizes use only `Contents`, and never the application's class.
+Applying, snapshots, digests and sizes use only `Contents`, and never the application's class. Only the choice of
+indexes comes from it.
 """
