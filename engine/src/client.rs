@@ -3,7 +3,8 @@
 //! as necessary and is still applied at most once.
 //!
 //! [`main_task`] accepts requests. Most are answered quickly, and [`fast_path`] tracks those together; every other
-//! [`request`] gets its own task, and is retried by [`attempts`]. [`send_order`] keeps a session's commands in order.
+//! [`request`] gets its own task, and is retried by [`attempts`], which repeats a [`single_attempt`] as its [`call`]
+//! allows, and records its [`progress`]. [`send_order`] keeps a session's commands in order.
 //! Below them, [`slow_node`], [`search`] and [`silence`] decide when to leave a node, and [`cluster`] chooses one from
 //! the health records in [`node`]. They take the addresses from [`members`], and the nodes' statuses from [`prober`].
 //! All durations are in [`timing`]. The network protocol is in `transport`.
@@ -16,6 +17,7 @@
 
 mod attempts;
 mod backup;
+mod call;
 mod cluster;
 mod contact;
 mod deadlines;
@@ -27,6 +29,7 @@ mod members;
 mod node;
 mod pacer;
 mod prober;
+mod progress;
 mod repeat;
 mod request;
 mod search;
@@ -35,6 +38,7 @@ mod session;
 mod session_window;
 mod shortcut;
 mod silence;
+mod single_attempt;
 mod slow_node;
 mod slow_query;
 mod timing;
@@ -48,8 +52,8 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, Notify};
 use tokio::time::{sleep, Instant};
 
-use attempts::was_removed;
 use backup::Transfer;
+use call::was_removed;
 use cluster::Cluster;
 use deadlines::{for_the_node, timed_out};
 use main_task::{Input, MainTask, Pending, ProposalKind};

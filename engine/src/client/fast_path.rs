@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::time::{sleep_until, Instant};
 
-use super::attempts::{FirstAnswer, FirstSending};
 use super::cluster::{Cluster, Route};
 use super::deadlines::for_the_node;
 use super::group_start::GroupStart;
@@ -16,6 +15,7 @@ use super::pacer::InFlight;
 use super::request::{RequestContext, StatusSource, Unfinished};
 use super::send_order::Place;
 use super::session_window::CommandSlot;
+use super::single_attempt::{FirstAnswer, FirstSending};
 use super::timing::{Timing, FAST_PATH_MIN_TIMEOUT};
 use crate::request::{Completion, Request, Token};
 use crate::transport::rpc::client::Sent;

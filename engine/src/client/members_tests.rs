@@ -5,7 +5,9 @@ use std::sync::{Arc, OnceLock};
 use tokio::io::{copy_bidirectional, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::attempts::{attempts, ClientCall, Progress};
+use super::attempts::attempts;
+use super::call::ClientCall;
+use super::progress::Progress;
 use super::tests::{
     answering, applied, dead, options, propose, scripted, scripted_at, soon, status_of_leader, Asker, Line, Scripted,
 };

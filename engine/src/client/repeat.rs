@@ -10,8 +10,10 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout, Instant};
 
-use super::attempts::{attempts, ClientCall, Progress};
+use super::attempts::attempts;
+use super::call::ClientCall;
 use super::cluster::Cluster;
+use super::progress::Progress;
 use super::timing::REPETITION_TIMEOUT;
 use crate::request::{Reply, Request};
 

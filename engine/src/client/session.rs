@@ -16,9 +16,12 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use super::attempts::{attempt, attempts, ClientCall, Progress};
+use super::attempts::attempts;
+use super::call::ClientCall;
 use super::cluster::Cluster;
+use super::progress::Progress;
 use super::session_window::{CommandSlot, Open};
+use super::single_attempt::attempt;
 use super::timing::{SESSION_CLOSE_TIMEOUT, SESSION_OPEN_GRACE};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Token};
