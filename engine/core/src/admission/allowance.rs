@@ -13,6 +13,8 @@ use crate::types::request::{Group, NO_GROUP};
 const REFILL_SLICES: f64 = 1.4;
 /// A command is exempt from the ramp if its timeout is shorter than this many batches, which the ramp could use up.
 const RAMP_BATCHES: u64 = 8;
+/// The same for batches that wait as long for the application as the worst recent one, which most do not.
+const STALLED_RAMP_BATCHES: u64 = 4;
 /// An admitted command must meet its deadline even if the work takes this much longer than estimated.
 const SAFETY_FACTOR: f64 = 1.5;
 /// Renewals go first until their recent work reaches this, which is about half of the capacity.
@@ -105,6 +107,13 @@ impl AdmissionControl {
         }
     }
 
+    /// The shortest timeout that leaves time for the ramp.
+    fn time_for_ramp(&self) -> Micros {
+        let usual = self.batch_delay(self.meter.usual_wait()).saturating_mul(RAMP_BATCHES);
+        let stalled = self.batch_delay(self.meter.longest_wait()).saturating_mul(STALLED_RAMP_BATCHES);
+        usual.max(stalled)
+    }
+
     fn window_room(&self, traffic: Option<&Traffic>) -> f64 {
         match traffic {
             _ if self.is_leader_slow || self.excused_work > 0.0 => f64::INFINITY,
@@ -173,7 +182,7 @@ impl Allowance<'_> {
         }
 
         let may_be_late = self.may_be_late(time_left, cost);
-        let ramps = timeout.is_none_or(|timeout| timeout >= self.control.batch_delay().saturating_mul(RAMP_BATCHES));
+        let ramps = timeout.is_none_or(|timeout| timeout >= self.control.time_for_ramp());
 
         if self.is_used_up() || may_be_late || (ramps && self.window_room <= 0.0) {
             Decision::AllWait

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::estimates::{MeanCost, RecentMax, Work};
+use super::estimates::{MeanCost, RecentMax, UsualDuration, Work};
 use super::fixed_cost::FixedCost;
 use super::majority::Pace;
 use crate::clock::Micros;
@@ -62,6 +62,7 @@ pub(crate) struct MachineMeter {
     /// What the state machine has reported about the batches since the last observation.
     reported: Option<BatchTime>,
     waits: RecentMax,
+    usual_wait: UsualDuration,
     duration: MeanCost,
     run_time: MeanCost,
     fixed_run_time: FixedCost,
@@ -126,7 +127,9 @@ impl MachineMeter {
         self.finished_at = now;
 
         let reported = self.reported.take().unwrap_or(BatchTime { duration: elapsed, run_time: elapsed });
-        self.waits.add(now, WAIT_PERIOD_US, elapsed.saturating_sub(reported.duration) as f64);
+        let wait = elapsed.saturating_sub(reported.duration);
+        self.waits.add(now, WAIT_PERIOD_US, wait as f64);
+        self.usual_wait.add(wait);
 
         let run_time = reported.run_time.min(limit);
         let work = self.fixed_run_time.work_of(&Sample { count, duration: run_time, latency: run_time });
@@ -148,8 +151,13 @@ impl MachineMeter {
     }
 
     /// The longest that the latest batches have waited for the application.
-    pub(super) fn application_wait(&self) -> Micros {
+    pub(super) fn longest_wait(&self) -> Micros {
         self.waits.get(self.finished_at, WAIT_PERIOD_US) as Micros
+    }
+
+    /// How long batches keep waiting for the application. A single stall does not count.
+    pub(super) fn usual_wait(&self) -> Micros {
+        self.usual_wait.get()
     }
 
     /// The mean duration of a command.

@@ -270,12 +270,12 @@ impl AdmissionControl {
 
     /// For how long an applied command counts towards the ramp.
     fn ramp_period(&self) -> Micros {
-        self.slice().saturating_add(self.batch_delay())
+        self.slice().saturating_add(self.batch_delay(self.meter.longest_wait()))
     }
 
-    /// The usual time to commit and apply one command.
-    fn batch_delay(&self) -> Micros {
-        let applying = self.meter.application_wait().saturating_add(self.fixed_cost.single_duration());
+    /// The time to commit and apply one command, if it waits this long for the application.
+    fn batch_delay(&self, application_wait: Micros) -> Micros {
+        let applying = application_wait.saturating_add(self.fixed_cost.single_duration());
         self.backlog.commit_latency.get().saturating_add(applying)
     }
 

@@ -186,6 +186,38 @@ fn s39_a_burst_waits_for_a_busy_application_once_in_each_step_of_the_ramp() {
 }
 
 #[test]
+fn s39_one_stall_of_the_application_does_not_exempt_a_costly_burst_from_the_ramp() {
+    let (mut leader, client) = (Leader::new(1), Account::default());
+    leader.free_count = 17;
+    leader.send_plain(&client, 1..17, None);
+    leader.run_for(SECOND / 10);
+    leader.busy_period = Some(2 * SECOND);
+    leader.send_plain(&client, 17..18, None);
+    leader.run_for(2 * SECOND);
+    leader.busy_period = None;
+
+    let before = leader.core.positions().last;
+    leader.send_plain(&client, 100..600, Some(5 * SECOND));
+    leader.run_for(SECOND / 10);
+    assert_eq!(leader.core.positions().last - before, 16);
+}
+
+#[test]
+fn s39_a_burst_meets_its_deadline_although_the_application_stalls_again_and_again() {
+    for period_ms in [500, 700, 1000, 1200, 1500, 2000] {
+        let (mut leader, client) = (Leader::new(1), Account::default());
+        leader.free_count = usize::MAX;
+        leader.send_plain(&client, 1..2, None);
+        leader.run_for(period_ms * 2000 - SECOND);
+
+        leader.busy_period = Some(period_ms * 1000);
+        leader.send_plain(&client, 100..3100, Some(5 * SECOND));
+        leader.run_for(5 * SECOND);
+        assert!((100..3100).all(|token| leader.index(token).is_some()), "{period_ms} ms");
+    }
+}
+
+#[test]
 fn s39_only_an_entry_makes_the_rejection_of_a_retry_final() {
     for (format, outcome) in [(1, Committed::Unknown), (PREPARE_FORMAT, Committed::No)] {
         let mut leader = Leader::new(format);
