@@ -45,7 +45,7 @@ struct Import {
     commands: Vec<u64>,
 }
 
-fn started(seed: u64) -> World {
+pub fn started(seed: u64) -> World {
     let mut profile = Profile { tick: 100 * MILLI, padding: 0, resets: 1.0, ..Profile::quiet(3) };
     profile.config.tick_interval = Duration::from_millis(100);
     cluster(seed, profile)
@@ -103,7 +103,7 @@ fn assert_all_succeed(world: &mut World, tokens: &[Token], case: impl std::fmt::
     }
 }
 
-fn applied(world: &World, node: u64) -> &[u64] {
+pub fn applied(world: &World, node: u64) -> &[u64] {
     &world.hosts[&node].life.as_ref().unwrap().machine.commands
 }
 

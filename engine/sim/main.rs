@@ -26,6 +26,7 @@ mod healthy;
 #[cfg(feature = "known-bugs")]
 mod known_bugs;
 mod overload;
+mod resend_order;
 mod resets;
 mod restarts;
 mod rules;

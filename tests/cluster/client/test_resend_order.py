@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -104,12 +104,43 @@ class Writer:
         assert [number for number in applied if number in returned] == sorted(returned)
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-async def test_commands_keep_their_order_through_resets(raft_cluster: StartCluster, seed: int) -> None:
-    draw = random.Random(seed)
+class Route(NamedTuple):
+    """A client's way into a cluster."""
+
+    cluster: LoopCluster[Numbers]
+    addr: str
+    reset_connections: Callable[[], Awaitable[None]]
+
+
+OpenRoute = Callable[[StartCluster], AbstractAsyncContextManager[Route]]
+
+
+@asynccontextmanager
+async def direct_route(raft_cluster: StartCluster) -> AsyncIterator[Route]:
     cluster = await raft_cluster(Numbers, nodes=1)
-    node = cluster.leader
-    async with RaftServiceClient.connect(cluster.addrs[node.id], session=True) as client:
+    yield Route(cluster, cluster.addrs[cluster.leader.id], cluster.leader.reset_connections)
+
+
+@asynccontextmanager
+async def follower_route(raft_cluster: StartCluster) -> AsyncIterator[Route]:
+    cluster = await raft_cluster(Numbers)
+    follower, other = cluster.followers
+    async with (
+        # The client must not find a way to the leader.
+        cluster.leader.refusing_new_connections(),
+        other.refusing_new_connections(),
+        ResettingRelay(cluster.addrs[follower.id]).running() as relay,
+    ):
+        yield Route(cluster, relay.addr, relay.reset_connections)
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("open_route", [direct_route, follower_route])
+async def test_commands_keep_their_order_through_resets(
+    raft_cluster: StartCluster, open_route: OpenRoute, seed: int
+) -> None:
+    draw = random.Random(seed)
+    async with open_route(raft_cluster) as route, RaftServiceClient.connect(route.addr, session=True) as client:
         writer = Writer(client)
         await writer.propose()
         for _ in range(6):
@@ -125,30 +156,22 @@ async def test_commands_keep_their_order_through_resets(raft_cluster: StartClust
             # The next reset may come before the client has connected again, or while it is resending.
             for _ in range(draw.randrange(1, 4)):
                 await asyncio.sleep(draw.choice([0, 0.005, 0.02, 0.05]))
-                await node.reset_connections()
+                await route.reset_connections()
                 writer.propose()
             if draw.random() < 0.5:
                 writer.may_fail.add(cancelled)
                 cancelled.cancel()
-        await writer.check(cluster)
+        await writer.check(route.cluster)
 
 
 async def test_commands_that_a_follower_has_forwarded_keep_their_order(raft_cluster: StartCluster) -> None:
-    cluster = await raft_cluster(Numbers)
-    follower, other = cluster.followers
-    async with (
-        # The client must not find a way to the leader.
-        cluster.leader.refusing_new_connections(),
-        other.refusing_new_connections(),
-        ResettingRelay(cluster.addrs[follower.id]).running() as relay,
-        RaftServiceClient.connect(relay.addr, session=True) as client,
-    ):
+    async with follower_route(raft_cluster) as route, RaftServiceClient.connect(route.addr, session=True) as client:
         writer = Writer(client)
         writer.propose_many(300)
-        await until(lambda: len(follower.store.applied) > 10)
-        await relay.reset_connections()
+        await until(lambda: len(route.cluster.leader.store.applied) > 10)
+        await route.reset_connections()
         writer.propose()
-        await writer.check(cluster)
+        await writer.check(route.cluster)
 
 
 async def test_a_burst_beyond_the_window_of_the_session_keeps_its_order(raft_cluster: StartCluster) -> None:

@@ -3,6 +3,8 @@
 use std::collections::{BTreeSet, HashSet};
 
 use super::Core;
+use crate::prepare::departures::reported_departure;
+use crate::prepare::held::Waiter;
 use crate::requests::pending::{Departure, Source};
 use crate::types::budget::Account;
 use crate::types::cluster::NodeId;
@@ -48,7 +50,7 @@ impl Core {
     }
 
     fn own_callers_left(&mut self, cancelled: &BTreeSet<u64>, disconnected: &BTreeSet<u32>) {
-        let Core { local, requests, prepare, forwards, .. } = self;
+        let Core { local, peers, requests, prepare, forwards, .. } = self;
         // A command in a session also waits between two attempts, when it has no request.
         let departure_of = |request: u64, client: u32| {
             if disconnected.contains(&client) && requests.get(request).is_none() {
@@ -58,7 +60,7 @@ impl Core {
             }
         };
 
-        prepare.callers_left(local, |origin, client| {
+        prepare.callers_left(local, peers, requests, |Waiter { origin, client, .. }| {
             let is_own = (origin.node, origin.start) == (local.id, local.start);
             departure_of(origin.sequence, client).filter(|_| is_own)
         });
@@ -66,22 +68,15 @@ impl Core {
     }
 
     pub(super) fn receive_departures(&mut self, from: NodeId, start: u64, report: &DepartureReport) {
-        let cancelled: BTreeSet<u64> = report.cancelled.iter().copied().collect();
-        let disconnected: BTreeSet<u64> = report.disconnected.iter().copied().collect();
-        self.prepare.callers_left(&self.local, |origin, _| {
-            if (origin.node, origin.start) != (from, start) {
-                None
-            } else if disconnected.contains(&origin.sequence) {
-                Some(Departure::Disconnected)
-            } else {
-                cancelled.contains(&origin.sequence).then_some(Departure::Cancelled)
-            }
+        self.prepare.callers_left(&self.local, &self.peers, &self.requests, |Waiter { origin, .. }| {
+            let is_from_sender = (origin.node, origin.start) == (from, start);
+            is_from_sender.then(|| reported_departure(report, origin.sequence)).flatten()
         });
     }
 
     /// Handles the end of a member's processes, apart from the one with the start number `running`.
     pub(super) fn member_ended(&mut self, member: NodeId, running: Option<u64>) {
-        self.prepare.callers_left(&self.local, |origin, _| {
+        self.prepare.callers_left(&self.local, &self.peers, &self.requests, |Waiter { origin, .. }| {
             let has_ended = origin.node == member && Some(origin.start) != running;
             has_ended.then_some(Departure::MemberEnded)
         });

@@ -6,6 +6,7 @@ use super::propose::Proposed;
 use super::Core;
 use crate::disk::admission::{room_for, Admission};
 use crate::membership::change::Change;
+use crate::prepare::departures::earlier_report;
 use crate::prepare::routes::ForwardRoute;
 use crate::requests::forward::{check_forwarded_size, forwarded_candidate};
 use crate::requests::leader_transfer::Cause;
@@ -63,7 +64,7 @@ impl Core {
                 ErrorCode::Overloaded,
                 format!("commands of {waiting} bytes are waiting on the leader, and its max_buffer_bytes is full; try again later"),
             )),
-            ForwardRoute::Queue => match self.prepare.hold_forward(&self.local, &self.requests, from, forward) {
+            ForwardRoute::Queue => match self.queue_forwarded(from, forward) {
                 Ok(()) => return,
                 Err(error) => Err(error),
             },
@@ -90,6 +91,15 @@ impl Core {
             }
         }
         self.forwards.answer(&self.local, &mut self.out, from, answer);
+    }
+
+    fn queue_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<()> {
+        let (start, departures) = (forward.start, earlier_report(&self.peers, from, &forward).cloned());
+        self.prepare.hold_forward(&self.local, &self.requests, from, forward)?;
+        if let Some(departures) = departures {
+            self.receive_departures(from, start, &departures);
+        }
+        Ok(())
     }
 
     fn append_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<Option<(u64, u64)>> {

@@ -93,7 +93,7 @@ impl Core {
 
     /// Delivers the queued outcomes, the same way to this node as to any other.
     pub(super) fn deliver_held_answers(&mut self) {
-        for (Waiter { origin, forward }, answer) in self.prepare.take_outbox() {
+        for (Waiter { origin, forward, .. }, answer) in self.prepare.take_outbox() {
             let Some(number) = forward else {
                 self.held_request_answered(origin.sequence, answer.term, answer);
                 continue;

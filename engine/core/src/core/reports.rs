@@ -10,7 +10,7 @@ use crate::types::disk::DiskState;
 use crate::types::member_report::{MemberReport, TrafficReport};
 
 impl Core {
-    pub fn receive_report(&mut self, from: NodeId, mut report: MemberReport) {
+    pub fn receive_report(&mut self, from: NodeId, report: MemberReport) {
         if self.local.failed.is_none() && self.peers.listens_to(&self.local, &self.consensus, from) {
             self.snapshots.archive_position.advance_to(report.archive_position);
             self.transfers.ranking.backoff.adopt_if_newer(self.local.now, report.backoff.unwrap_or_default());
@@ -18,8 +18,8 @@ impl Core {
             if report.is_leaving() {
                 self.admit_before_close(from);
             }
-            if let Some(departures) = report.departures.take() {
-                self.receive_departures(from, report.start, &departures);
+            if let Some(departures) = &report.departures {
+                self.receive_departures(from, report.start, departures);
             }
             self.peers.receive_report(&self.local, from, report);
             self.observe_members();

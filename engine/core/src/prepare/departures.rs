@@ -3,20 +3,28 @@
 //! Their outcomes are unknown to that caller, so it is safe both to log them and to drop them. They must not keep
 //! taking turns, because they could then overwrite another caller's later write. So they are dropped. Only a closing
 //! client's commands are logged instead, immediately and if they are little work. Until then they are *detached*.
+//!
+//! A session's command can have a copy from each of its client's connections, and they arrive in any order. Each
+//! connection carries the session's unanswered commands in order, from the first. So the queue has no gap, and keeps that
+//! order, as long as a connection's end takes all of its own copies, including those still in transit, and no others.
 
 use std::collections::BTreeMap;
 
-use super::held::{Held, Ticket};
+use super::held::{Held, Ticket, Waiter};
 use super::turns::is_exempt;
 use super::PrepareStep;
 use crate::admission::Caller;
 use crate::clock::Micros;
 use crate::local::Local;
+use crate::peers::table::PeerTable;
 use crate::requests::pending::Departure;
-use crate::types::entry_context::Origin;
+use crate::requests::Requests;
+use crate::types::cluster::NodeId;
 use crate::types::entry_kind::number_of;
 use crate::types::error::{Error, ErrorCode};
+use crate::types::member_report::{DepartureReport, MemberReport};
 use crate::types::prepare::PrepareMode;
+use crate::types::wire::Forward;
 
 /// The most work that the next caller may have to wait for, if no other one is active.
 const MAX_WORK_ALONE_US: Micros = 3_000_000;
@@ -36,23 +44,89 @@ fn may_be_close(local: &Local, command: &Held, departure: Departure) -> bool {
     }
 }
 
+/// The answer to a dropped copy. A member that still has a request for it forwards it again.
+fn dropped_error() -> Error {
+    let text = "the leader dropped the command, because its caller seemed to have gone; retry it";
+    Error::not_done(ErrorCode::ConnectionFailed, text)
+}
+
+/// Returns the departures that the sender of a forward has reported, if any of them is in that forward. Reports travel
+/// on another stream, and can overtake it.
+pub(crate) fn earlier_report<'a>(peers: &'a PeerTable, from: NodeId, forward: &Forward) -> Option<&'a DepartureReport> {
+    let report = peers.report(from).filter(|report| report.start == forward.start)?.departures.as_deref()?;
+    forward.proposals.iter().any(|proposal| reported_departure(report, proposal.sequence).is_some()).then_some(report)
+}
+
+/// Whether a forward has a session's command from a connection that is known to have ended.
+pub(super) fn has_disconnected_session(peers: &PeerTable, from: NodeId, forward: &Forward) -> bool {
+    let Some(report) = earlier_report(peers, from, forward) else { return false };
+    let mut in_session = forward.proposals.iter().filter(|proposal| proposal.place.is_some());
+    in_session.any(|proposal| reported_departure(report, proposal.sequence) == Some(Departure::Disconnected))
+}
+
+pub(crate) fn reported_departure(report: &DepartureReport, request: u64) -> Option<Departure> {
+    if report.disconnected.binary_search(&request).is_ok() {
+        Some(Departure::Disconnected)
+    } else {
+        report.cancelled.binary_search(&request).is_ok().then_some(Departure::Cancelled)
+    }
+}
+
+/// Whether this leader would hear of it if the caller of this copy went.
+fn would_hear_of_departure(local: &Local, peers: &PeerTable, requests: &Requests, waiter: Waiter) -> bool {
+    if waiter.forward.is_none() {
+        return requests.get(waiter.origin.sequence).is_some();
+    }
+    let member = waiter.origin.node;
+    let is_responding = peers.info(member).is_some_and(|info| local.is_recent(info.at));
+    is_responding && peers.report(member).is_some_and(MemberReport::lists_departures)
+}
+
+/// Returns each copy whose caller has gone, and the earlier copies from the same connection.
+fn ended_copies(command: &Held, has_left: impl Fn(Waiter) -> bool) -> Vec<Waiter> {
+    let mut ended: Vec<Waiter> = Vec::new();
+    for waiter in command.waiters.iter().rev().copied() {
+        if has_left(waiter) || ended.iter().any(|later| later.shares_connection(waiter)) {
+            ended.push(waiter);
+        }
+    }
+    ended
+}
+
 impl PrepareStep {
-    /// Handles the waiting commands for which `departure_of` returns a departure. It gets the newest request for each,
-    /// and the number of that request's client.
-    pub(crate) fn callers_left(&mut self, local: &Local, departure_of: impl Fn(Origin, u32) -> Option<Departure>) {
+    /// Ends the copies for which `departure_of` returns a departure, and handles the commands that have no other.
+    pub(crate) fn callers_left(
+        &mut self,
+        local: &Local,
+        peers: &PeerTable,
+        requests: &Requests,
+        departure_of: impl Fn(Waiter) -> Option<Departure>,
+    ) {
         let running = self.spanning.and_then(|spanning| spanning.ticket);
         let mut by_caller: BTreeMap<Caller, BTreeMap<Ticket, Departure>> = BTreeMap::new();
+        let mut still_wanted: Vec<(Ticket, Vec<Waiter>)> = Vec::new();
         for (ticket, command) in self.held.queued() {
-            let newest = command.waiters.last();
-            let Some(departure) = newest.and_then(|waiter| departure_of(waiter.origin, command.source.client)) else {
+            let ended = ended_copies(command, |waiter| departure_of(waiter).is_some());
+            let goes_next = || Some(ticket) == running || is_exempt(&self.admission, command);
+            if ended.is_empty() || goes_next() {
                 continue;
-            };
-            let goes_next = Some(ticket) == running || is_exempt(&self.admission, command);
-            if !goes_next {
-                by_caller.entry(command.caller).or_default().insert(ticket, departure);
+            }
+
+            let mut others = command.waiters.iter().filter(|it| ended.iter().all(|gone| gone.origin != it.origin));
+            let has_other_copy = others.any(|other| would_hear_of_departure(local, peers, requests, *other));
+            match command.waiters.last().and_then(|newest| departure_of(*newest)) {
+                Some(departure) if !has_other_copy => {
+                    by_caller.entry(command.caller).or_default().insert(ticket, departure);
+                }
+                _ => still_wanted.push((ticket, ended)),
             }
         }
 
+        let error = dropped_error();
+        for (ticket, ended) in still_wanted {
+            self.held.remove_waiters(ticket, &ended);
+            ended.into_iter().for_each(|waiter| self.tell_failed(waiter, error.clone()));
+        }
         for (caller, departures) in by_caller {
             self.detach_or_drop(local, caller, &departures);
         }
@@ -93,9 +167,7 @@ impl PrepareStep {
             return;
         }
 
-        // A member that still has a request for the command forwards it again.
-        let text = "the leader dropped the command, because its caller seemed to have gone; retry it";
-        let error = Error::not_done(ErrorCode::ConnectionFailed, text);
+        let error = dropped_error();
         for command in self.held.remove_all(departures.keys().copied().collect()) {
             self.fail_held(&command, &error);
         }

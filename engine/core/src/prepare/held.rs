@@ -21,6 +21,8 @@ pub(crate) struct Waiter {
     pub origin: Origin,
     /// The number of the forward that carried it. `None` for a request of this node.
     pub forward: Option<u64>,
+    /// The [`Source::client`] that has sent it.
+    pub client: u32,
 }
 
 /// The sender of a forward, that node's start number, and the forward's number.
@@ -29,6 +31,10 @@ pub(super) type ForwardId = (NodeId, u64, u64);
 impl Waiter {
     pub(super) fn forward_id(self) -> Option<ForwardId> {
         Some((self.origin.node, self.origin.start, self.forward?))
+    }
+
+    pub(super) fn shares_connection(self, other: Waiter) -> bool {
+        (self.origin.node, self.origin.start, self.client) == (other.origin.node, other.origin.start, other.client)
     }
 }
 
@@ -45,7 +51,7 @@ pub(super) struct Held {
     pub is_detached: bool,
     /// When it stops waiting, which is shortly before its caller does.
     pub deadline: Option<Micros>,
-    /// One for each copy of the command, oldest first.
+    /// One for each copy of the command, in the order of their arrival.
     pub waiters: Vec<Waiter>,
 }
 
@@ -80,7 +86,6 @@ impl Held {
             // which the session table would then skip although the leader has run it.
             place.attempt.retry |= other.attempt.retry;
         }
-        self.source.client = copy.source.client;
         for waiter in copy.waiters {
             self.waiters.retain(|earlier| earlier.origin != waiter.origin);
             self.waiters.push(waiter);
@@ -150,6 +155,13 @@ impl HeldCommands {
             command.deadline = Some(command.deadline.map_or(deadline, |own| own.min(deadline)));
         }
         self.put_back(ticket, false);
+    }
+
+    /// Takes these waiters from a command, which keeps its place.
+    pub fn remove_waiters(&mut self, ticket: Ticket, gone: &[Waiter]) {
+        if let Some(command) = self.all.get_mut(&ticket) {
+            command.waiters.retain(|waiter| gone.iter().all(|other| other.origin != waiter.origin));
+        }
     }
 
     /// Whether this command is detached, or a request still waits for it. Otherwise the command is removed.

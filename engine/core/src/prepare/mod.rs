@@ -24,7 +24,7 @@
 #[cfg(test)]
 mod admission_tests;
 mod copies;
-mod departures;
+pub(crate) mod departures;
 mod fragments;
 pub(crate) mod held;
 pub(crate) mod hold_or_log;

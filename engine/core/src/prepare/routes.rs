@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::departures::has_disconnected_session;
 use super::held::{Held, Waiter};
 use super::hold_or_log::{HoldReason, LogEnd};
 use super::turns::is_exempt;
@@ -159,7 +160,8 @@ impl PrepareStep {
         requests.hand_over_unsent(local, self.term, |request, payload, source, timeout| {
             let caller = caller_of(local, local.id, source, payload.place.map(|place| place.session), &payload.data);
             self.decide_room(local, uncommitted_bytes, caller, source, 1, payload.data.len() as u64)?;
-            self.hold(local, payload, source, caller, timeout, Waiter { origin: local.origin(request), forward: None });
+            let waiter = Waiter { origin: local.origin(request), forward: None, client: source.client };
+            self.hold(local, payload, source, caller, timeout, waiter);
             Ok(())
         });
     }
@@ -193,6 +195,8 @@ impl PrepareStep {
         let has_step = local.config.prepare != PrepareMode::Never && has_prepare_format(local);
         let can_wait = has_step || peers.info(from).is_some_and(|info| info.awaits_admission);
         match self.reason_to_hold(local, peers, pipeline, log, new) {
+            // The queue may be empty only because the earlier commands of that session were dropped.
+            None if has_disconnected_session(peers, from, forward) => ForwardRoute::Queue,
             None => ForwardRoute::Log,
             // Without the format, the sender may run a release that expects a single answer.
             Some(HoldReason::Verdict) if !has_prepare_format(local) => ForwardRoute::Later,
@@ -225,7 +229,7 @@ impl PrepareStep {
             let room = self.decide_room(local, requests.uncommitted_bytes(), caller, source, run.len() as u64, bytes);
             for proposal in run {
                 let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };
-                let waiter = Waiter { origin, forward: Some(forward.number) };
+                let waiter = Waiter { origin, forward: Some(forward.number), client: proposal.client };
                 match &room {
                     Ok(()) => self.hold_forwarded(local, proposal, caller, waiter),
                     Err(error) => self.tell_failed(waiter, error.clone()),
@@ -256,7 +260,7 @@ impl PrepareStep {
         self.outbox.push((waiter, ForwardAnswer { term: self.term, ..answer }));
     }
 
-    fn tell_failed(&mut self, waiter: Waiter, error: Error) {
+    pub(super) fn tell_failed(&mut self, waiter: Waiter, error: Error) {
         let Error { code, message, lasting, .. } = error;
         self.tell(waiter, ForwardAnswer { code: code as i32, message, lasting, ..ForwardAnswer::default() });
     }

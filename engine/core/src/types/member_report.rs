@@ -73,10 +73,15 @@ impl MemberReport {
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_closing || self.is_stopping
     }
+
+    /// Whether the sender's release has [`Self::departures`]. That field is absent while there are none.
+    pub(crate) fn lists_departures(&self) -> bool {
+        self.doubts.is_some()
+    }
 }
 
 /// The forwarded proposals whose callers have gone, by their sequence numbers (S39, admission). Each is listed
-/// until the leader has answered it.
+/// until the leader has answered it. The numbers are ascending.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct DepartureReport {
     #[prost(fixed64, repeated, tag = "1")]

@@ -182,7 +182,7 @@ impl Driver {
                 }
             }
             Incoming::OverloadTimeouts(count) => self.core.note_overload_timeouts(count.into()),
-            Incoming::ClientClosed(client) => self.closed_clients.push(client),
+            Incoming::ClientClosed(end) => self.closed_clients.push(end.receive()),
             Incoming::Call { client, request, timeout, answer } => {
                 if request.is_reserved(&self.options.config.reserved_prefix) {
                     let text = "this command is reserved for cluster members, and clients cannot propose it; use the public commands of the state machine";

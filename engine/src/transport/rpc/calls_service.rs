@@ -21,7 +21,7 @@ use crate::transport::protocol::reply_body::{respond, Framing, HttpAnswer};
 use crate::transport::state::inbound::{refuse_spare, Accepted};
 use crate::transport::state::shared::TransportShared;
 use crate::transport::types::answer_slot::AnswerSlot;
-use crate::transport::types::answer_stream::{AnswerStream, AnswersBody, NotOpened};
+use crate::transport::types::answer_stream::{AnswerStream, AnswersBody, EndOfCalls, NotOpened};
 
 /// A node redirects clients to the leader only while its call streams use at most `1 / SENT_ON` of its connection
 /// limit. Further clients share this node's connection to the leader, which could not accept them all directly.
@@ -84,7 +84,7 @@ impl CallReader {
             () = answers.stalled(stall) => Err(Status::aborted("the client is not reading its replies")),
             _ = stop.wait_for(|stop| *stop) => Err(Status::unavailable("the node is closing")),
         });
-        self.gate.report_closed();
+        self.gate.report_closed(EndOfCalls(answers));
     }
 
     async fn read(&mut self) -> Result<(), Status> {

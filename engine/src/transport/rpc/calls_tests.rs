@@ -49,9 +49,13 @@ fn propose(bytes: usize) -> Request {
 /// Answers each proposal with its length, and everything else with nothing, for ever.
 async fn answering(heard: &mut mpsc::UnboundedReceiver<Incoming>) -> Infallible {
     loop {
-        if let Incoming::Call { request, answer, .. } = heard.recv().await.unwrap() {
-            let index = request.command_bytes() as u64;
-            let _ = answer.send(Ok(Reply::Applied { index, term: 1, data: vec![] }));
+        match heard.recv().await.unwrap() {
+            Incoming::Call { request, answer, .. } => {
+                let index = request.command_bytes() as u64;
+                let _ = answer.send(Ok(Reply::Applied { index, term: 1, data: vec![] }));
+            }
+            Incoming::ClientClosed(end) => drop(end.receive()),
+            _ => {}
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::request::{Reply, Request, Timeout};
 use crate::transport::state::access::{Action, Caller};
 use crate::transport::state::shared::TransportShared;
 use crate::transport::types::answer_slot::{unanswered, AnswerSlot};
+use crate::transport::types::answer_stream::EndOfCalls;
 use crate::transport::types::incoming::Incoming;
 
 /// Submits the requests of one caller.
@@ -47,8 +48,8 @@ impl Gate {
         }
     }
 
-    pub fn report_closed(&self) {
-        let _ = self.shared.incoming.send(Incoming::ClientClosed(self.account.clone()));
+    pub fn report_closed(&self, end: EndOfCalls) {
+        let _ = self.shared.incoming.send(Incoming::ClientClosed(end));
     }
 
     /// Submits a request and waits for the reply.

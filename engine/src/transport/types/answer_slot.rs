@@ -43,7 +43,7 @@ impl AnswerSlot {
     pub fn is_closed(&self) -> bool {
         match &self.0 {
             Destination::Alone(answer) => answer.is_closed(),
-            Destination::Numbered(one) => !one.stream.awaits(one.number),
+            Destination::Numbered(one) => one.stream.is_abandoned(one.number),
         }
     }
 

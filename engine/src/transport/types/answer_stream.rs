@@ -70,6 +70,10 @@ struct State {
     messages_taken: u64,
     /// Set when no more calls will arrive. An error also ends the replies.
     over: Option<Result<(), Status>>,
+    /// Whether the client can get no more replies.
+    is_broken: bool,
+    /// Whether the driver has received all calls.
+    is_end_received: bool,
     waker: Option<Waker>,
 }
 
@@ -125,6 +129,16 @@ impl AnswerStream {
 
     pub fn awaits(&self, number: u64) -> bool {
         lock(&self.state).open.contains(&number)
+    }
+
+    /// Whether the driver may drop this call. The calls of a broken stream go together, once it has received the last
+    /// one. Otherwise that could be applied without the earlier ones, which the client resends (S39, admission).
+    pub fn is_abandoned(&self, number: u64) -> bool {
+        let state = lock(&self.state);
+        match state.is_broken {
+            true => state.is_end_received,
+            false => !state.open.contains(&number),
+        }
     }
 
     /// Queues a reply, unless the client has stopped waiting for it. `booked` is the call's budget permit, which is
@@ -184,6 +198,7 @@ impl AnswerStream {
     pub fn end(&self, why: Result<(), Status>) {
         let mut state = lock(&self.state);
         if why.is_err() {
+            state.is_broken = true;
             state.open.clear();
             if state.unread > UNREAD {
                 state.messages.clear();
@@ -224,12 +239,25 @@ impl AnswerStream {
     /// Discards all state after the client has disconnected.
     fn hung_up(&self) {
         let mut state = lock(&self.state);
+        state.is_broken = true;
         state.open.clear();
         state.unread = 0;
         let messages = std::mem::take(&mut state.messages);
         drop(state);
         drop(messages);
         self.taken.notify_one();
+    }
+}
+
+/// Follows the last call of a stream on its way to the driver.
+#[derive(Debug)]
+pub struct EndOfCalls(pub Arc<AnswerStream>);
+
+impl EndOfCalls {
+    /// Notes that all calls have arrived, and returns their client.
+    pub fn receive(self) -> Account {
+        lock(&self.0.state).is_end_received = true;
+        self.0.account.clone()
     }
 }
 
@@ -318,6 +346,26 @@ mod tests {
         assert!(!stream.awaits(1));
         assert_eq!(taken(&stream), Poll::Ready(Some(Err("as a test wants it".into()))));
         assert_eq!(taken(&stream), Poll::Ready(None));
+    }
+
+    #[test]
+    fn s39_the_calls_of_a_broken_stream_are_abandoned_together_after_the_last_one() {
+        let abandoned = |stream: &AnswerStream| [1, 2, 3].map(|number| stream.is_abandoned(number));
+        for end in [Ok(()), Err(Status::aborted("reset"))] {
+            let (_, stream) = stream();
+            (1..=2).for_each(|number| stream.open(number).unwrap());
+            stream.withdrawn(1);
+            assert!(stream.is_abandoned(1) && !stream.is_abandoned(2));
+
+            // The reader can still find calls in its buffer.
+            drop(AnswersBody(Arc::clone(&stream)));
+            stream.open(3).unwrap();
+            stream.end(end);
+            assert_eq!(abandoned(&stream), [false; 3]);
+
+            EndOfCalls(Arc::clone(&stream)).receive();
+            assert_eq!(abandoned(&stream), [true; 3]);
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
 use super::answer_slot::AnswerSlot;
+use super::answer_stream::EndOfCalls;
 use super::backup_stream::BackupRequest;
 use super::lane::Lane;
 use super::outgoing::Outgoing;
@@ -159,7 +160,7 @@ pub enum Incoming {
     /// This many calls have failed for overload in a client, before it could send them.
     OverloadTimeouts(u32),
     /// A client's call stream has ended.
-    ClientClosed(Account),
+    ClientClosed(EndOfCalls),
     /// A request from a client or a joining node. `answer.is_closed()` means that the caller has stopped waiting.
     Call {
         client: Account,
