@@ -85,10 +85,9 @@ class Writer:
         except ResultLost:
             self._keep(step.model, "result lost")
         except RaftError as error:
-            if error.committed is None:
-                await self._resolve(step, fallback)
-            elif not _is_from_restart(error):
+            if error.committed is not None and not _is_from_restart(error):
                 raise
+            await self._resolve(step, error, fallback)
         else:
             self._keep(step.model, "acknowledged")
             self._check_row(step.key, row, release, leader)
@@ -115,11 +114,13 @@ class Writer:
         self.model = self.history[self._steps] = model
         self.outcomes[outcome] += 1
 
-    async def _resolve(self, step: Step, client: Any) -> None:
+    async def _resolve(self, step: Step, error: RaftError, client: Any) -> None:
         """Finds out whether the step has taken effect, and ensures that it cannot do so later."""
         last = await client.within(TIMEOUT).call(self._releases[-1].module.Desk.fence, self.name, self._steps)
         assert last in (self.last_step, self._steps)
-        self._keep(step.model if last == self._steps else self.model, "unknown")
+        is_applied = last == self._steps
+        assert error.committed in (None, is_applied), error
+        self._keep(step.model if is_applied else self.model, f"{type(error).__name__}, committed={error.committed}")
 
     def _check_refusal(self, refusal: Refused, step: Step, oldest: int) -> None:
         assert refusal.code in _RELEASE_CODES, refusal
