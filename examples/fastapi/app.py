@@ -12,7 +12,7 @@ from fastapi import Depends, FastAPI, Query, Request
 from fastapi.responses import JSONResponse, PlainTextResponse
 from shop import NewOrder, Order, OrderChanges, Shop
 
-from raftify_ffi import Config, InvalidArgument, Raft, RaftError, Refused, ResultLost
+from raftify_ffi import ApplyError, Config, InvalidArgument, Raft, RaftError, Refused
 
 NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 NODE_ID = int(os.environ["NODE_ID"])
@@ -103,7 +103,7 @@ async def failed(request: Request, error: RaftError) -> JSONResponse:
 def status_of(error: RaftError) -> int:
     if isinstance(error, Refused) and error.code in REFUSALS:
         return REFUSALS[error.code]
-    if isinstance(error, ResultLost):
+    if error.committed and not isinstance(error, ApplyError):
         return 202  # the write succeeded, and only its return value is lost
     if error.retryable:
         return 503  # nothing was written, so a retry is safe
