@@ -51,9 +51,9 @@ VALUES: dict[str, list[Any]] = {
     "status": [status.value for status in Status],
     "opened": list(range(-3, 4)),
     "price": [None, -10, -1.5, 0, 0.25, 1, 1.5, 10, 100],
-    "email": [None] * 40 + [f"{stem}{number}" for stem in ("a", "a\0", "é") for number in range(40)],
+    "email": [None] * 15 + [f"{stem}{number}" for stem in ("a", "a\0", "é") for number in range(10)],
     "team": [-300, -1, 0, 1, 255, 256],
-    "seat": [None] * 10 + list(range(30)),
+    "seat": [None] * 4 + list(range(8)),
     "note": ["", "short", "long" * 80],
 }
 
@@ -308,7 +308,7 @@ def test_an_object_without_a_node_agrees_with_sqlite(model, seed):
 @pytest.mark.parametrize("seed", range(3))
 async def test_nodes_agree_with_sqlite_through_undone_batches_and_restarts(model, seed):
     rng, pair = random.Random(seed), Pair(Lenient)
-    for _ in range(60):
+    for turn in range(60):
         is_unique = isinstance(pair.state, Strict)
         commands = [random_command(rng, is_unique) for _ in range(rng.randint(1, 4))]
         size = pair.leader.state_size()
@@ -335,7 +335,9 @@ async def test_nodes_agree_with_sqlite_through_undone_batches_and_restarts(model
                 assert index.duplicates == sum(model.duplicates(fields).values())
         assert pair.leader.state_size() == pair.follower.state_size()
 
-        if rng.random() < 0.1:
+        if turn == 15:  # the rows have duplicates by now
+            await pair.restart(Strict)
+        elif turn > 15 and rng.random() < 0.1:
             await pair.restart(rng.choice([Lenient, Strict, Strict]))
         elif rng.random() < 0.1:
             await pair.follower.restore_chunks(chunks_of(await snapshot_of(pair.leader)))
