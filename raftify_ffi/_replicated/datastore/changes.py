@@ -129,7 +129,9 @@ class CommandChanges(Changes):
 
     def release_rows(self) -> None:
         """Frees the decoded rows, which an undo does not need."""
-        self._last_value = self.watched_rows = None
+        self._last_value = None
+        if self.watched_rows is not None:
+            self.watched_rows.clear()
         for changes in self._tables.values():
             changes.held.clear()
 
@@ -160,11 +162,11 @@ class CommandChanges(Changes):
                 raise entry_too_large(self.where, max_entry_bytes)
             else:
                 found.append(TableChange(name, True, dict(table._data.scan())))
-                if table.declared.indexes is not None:
-                    table.declared.indexes.of(table._data)
 
             size_before = size_with_indexes(old._data) if changes is None else changes.size_before
-            self.growth += size_with_indexes(table._data) - size_before
+            self.growth += table._data.size - size_before
+            if table.declared.indexes is not None:
+                self.growth += table.declared.indexes.of(table._data).size
         return found
 
     def changed_fields(self, types: dict[str, RowType], stored: dict[str, bytes]) -> dict[str, bytes]:

@@ -7,7 +7,6 @@ from typing import Any, Final
 from ..._apply.faults import LocalFault
 from ..table.changes import _TableChanges, restore_attributes
 from ..table.field import TableBackedMapping
-from .indexes.entries import size_with_indexes
 from .row_type import RowType
 
 #: The memory for remembering a written key and its previous row, besides the bytes of the new row.
@@ -27,7 +26,10 @@ class TableWrites(_TableChanges):
     def __init__(self, where: str, table: TableBackedMapping[Any, Any]) -> None:
         super().__init__(table)
         self.where = where
-        self.size_before = size_with_indexes(self.rows)
+        #: This includes the indexes.
+        self.size_before = self.rows.size
+        if self.rows.observer is not None:
+            self.size_before += self.rows.observer.size
         #: The newest row of each key that has been written, or None if it has been deleted.
         self.written: dict[bytes, bytes | None] = {}
         #: The bytes that `written` keeps in memory.

@@ -1,4 +1,4 @@
-"""The entries of a table's indexes. They learn of every write to its rows, including those of an undo."""
+"""The entries of a table's indexes. They follow every write to its rows, including the writes of an undo."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ class IndexEntries:
 class TableIndexes:
     """The indexes of one table, as the `WriteObserver` of its rows. Use `attach_indexes` to create them.
 
-    Writes are only listed until `flush`. So those that the leader undoes at the end of a batch rarely reach an index.
+    Writes are only listed until `flush`. So the writes that the leader undoes after a batch rarely reach an index.
     """
 
     def __init__(self, definitions: Iterable[IndexDefinition]) -> None:

@@ -1,7 +1,7 @@
 """Stores the rows whose indexed fields a command has changed in place, so that a lookup finds them.
 
 A command may hold thousands of rows, and look up thousands. So a lookup encodes none of them, and only compares the objects
-in the index's fields with those that the previous lookup has seen. Those objects are immutable.
+in the index's fields with the ones that the previous lookup saw. Such objects are immutable.
 """
 
 from __future__ import annotations
