@@ -19,7 +19,7 @@ Violation = tuple[int, Hashable]
 
 def violations(info: seen.Type, value: Any) -> Iterator[Violation]:
     """A container has one for each item that it has too many or too few. So it may change towards its limit."""
-    member: Any = next((one for one in flattened(info) if type(value) is _class_of_values(one)), None)
+    member: Any = next((one for one in flattened(info) if type(value) is class_of_values(one)), None)
     if member is None:
         return
     if type(member) in SCALAR_NAMES:
@@ -37,7 +37,7 @@ def violations(info: seen.Type, value: Any) -> Iterator[Violation]:
         yield from violations(inner, item)
 
 
-def _class_of_values(info: Any) -> Any:
+def class_of_values(info: Any) -> Any:
     if type(info) in SCALAR_NAMES:
         return SCALARS[SCALAR_NAMES[type(info)]]
     if isinstance(info, (seen.DictType, seen.TypedDictType)):

@@ -1,12 +1,11 @@
 """The encoders of a datastore's rows and results. They add steps only for values that are not lossless.
 
-msgspec decodes a dataclass without the attributes that an old row lacks, and lets the class supply their defaults. Its
-encoder omits those, so a reader with another class would see its own defaults instead.
+msgspec's encoder omits the defaults that only a dataclass holds (`class_defaults.py`). A reader with another class would
+then see its own defaults instead.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import enum
 from functools import cached_property
 from typing import Any, Final
@@ -17,6 +16,7 @@ from ..codec.annotations import Kind
 from ..codec.result_encoder import ResultEncoder
 from ..codec.rows import RowEncoder, unconstrained_decoder
 from ..codec.validation import contents
+from .class_defaults import assign_class_defaults
 
 _CONVERSION_ERRORS: Final = (TypeError, ValueError, msgspec.MsgspecError)
 
@@ -32,7 +32,7 @@ class DatastoreRowEncoder(RowEncoder):
         try:
             data = super()._convert(value, state)
         except _CONVERSION_ERRORS:
-            if not _assign_class_defaults(value):
+            if not assign_class_defaults(value):
                 raise
             data = super()._convert(value, state)
 
@@ -52,28 +52,13 @@ class DatastoreResultEncoder(ResultEncoder):
         try:
             data = super()._convert(value, state)
         except _CONVERSION_ERRORS:
-            if not _assign_class_defaults(value):
+            if not assign_class_defaults(value):
                 raise
         else:
             is_complete = not self._kind.dataclasses or self._codec.is_complete(data)
-            if is_complete or not _assign_class_defaults(value):
+            if is_complete or not assign_class_defaults(value):
                 return data
         return super()._convert(value, state)
-
-
-def _assign_class_defaults(value: Any) -> bool:
-    """Gives the dataclass instances within a value all their attributes. Returns whether one has lacked any."""
-    has_assigned = False
-    for cls, found in contents(value):
-        if not (dataclasses.is_dataclass(cls) and cls.__dictoffset__):
-            continue
-        for field in dataclasses.fields(cls):
-            if getattr(cls, field.name, None) is not field.default:
-                continue  # it has no default, or a slot
-            for one in found:
-                has_assigned |= field.name not in vars(one)
-                vars(one).setdefault(field.name, field.default)
-    return has_assigned
 
 
 def _has_own_missing(cls: Any) -> bool:

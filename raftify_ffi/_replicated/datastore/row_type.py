@@ -24,6 +24,7 @@ from ..definition.layout import Layout
 from ..table.field import TableBackedMapping, TableType
 from ..table.index_markers import Index
 from ..table.typed import Table
+from .class_defaults import Assign, default_assigner
 from .constraints import violations
 from .encoders import DatastoreRowEncoder, reject_undeclared_members
 from .indexes.declared import DeclaredIndexes
@@ -59,12 +60,12 @@ class RowType(TableType):
             self.decode = functools.partial(self._decode_with_hooks, Codec(row._replace(hidden=())))
         else:
             self.decode = functools.partial(_decode, self.decode, self._decode_unconstrained)
+        if assign_defaults := default_assigner(row.info):
+            self.decode = functools.partial(_decode_with_defaults, self.decode, assign_defaults)
 
         self._encode = DatastoreRowEncoder(row).encode
         if self.has_times:
             self._encode = functools.partial(without_node, self._encode)
-        #: Whether `encode` adds the defaults that only a dataclass holds, when the unchecked encoder would not.
-        self._encodes_class_defaults = row.dataclasses and (row.sets or row.hooks or row.unassigned)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return RowType, (self.where, self._written, self._place), self.indexes and self.indexes.markers
@@ -109,8 +110,6 @@ class RowType(TableType):
 
     def encode_decoded(self, value: Any, data: bytes) -> bytes:
         try:
-            if self._encodes_class_defaults and not self._is_complete(data):
-                return self.encode(value)
             return super().encode_decoded(value, data)
         except TypeError:  # it breaks a constraint, which matters only if it is changed
             return data
@@ -281,6 +280,12 @@ def _decode(decode: Callable[[bytes], Any], decode_unconstrained: Callable[[byte
         with suppress(msgspec.ValidationError):
             return decode_unconstrained(data)
         raise
+
+
+def _decode_with_defaults(decode: Callable[[bytes], Any], assign_defaults: Assign, data: bytes) -> Any:
+    value = decode(data)
+    assign_defaults(value)
+    return value
 
 
 @functools.lru_cache(maxsize=256)

@@ -56,6 +56,8 @@ class FoundRecord(NamedTuple):
     value: Any
     #: The fields that this release does not declare.
     unknown: Entries
+    #: The other fields, apart from those that can contain records.
+    plain: dict[str, bytes]
     #: The number of the record that has it as a field, -1 for the row itself, and None within a container.
     parent: int | None
 
@@ -193,7 +195,9 @@ class StoredType:
             return
 
         entries, number = record.read_stored(data), len(found)
-        found.append(FoundRecord(record, value, record.take_unknown(entries), parent))
+        unknown = record.take_unknown(entries)
+        plain = {name: entries.values[name] for name in record.plain_fields if name in entries.values}
+        found.append(FoundRecord(record, value, unknown, plain, parent))
         for name, field in record.fields.items():
             if field.all_records and name in entries.values:
                 field._find(entries.values[name], record.field_of(value, name), number, found)
@@ -231,6 +235,7 @@ class StoredRecord:
             stored_type = self._recorded[field.name].type
             self.fields[field.name] = StoredType(f"{where}.{field.name}", field.type, stored_type, field_info)
         self.unknown = {name: field for name, field in self._recorded.items() if name not in self.fields}
+        self.plain_fields = [name for name, field in self.fields.items() if not field.all_records]
 
         #: The order in which its encoder writes the fields.
         self._order = list(self.fields if own.is_model or info is None else self._declared)

@@ -4,10 +4,11 @@ An *unknown field* is stored, but this release does not declare it. Its value is
 default, or the field is retired. The objects of the application have no place for it, so it is remembered beside them:
 
 - An object that was decoded keeps its unknown fields, anywhere in its row. It cannot take a needed one to another row.
-- A new object may be a copy, as from `dataclasses.replace`. It inherits from the record whose place it takes, if that place
-  is the row itself or a field, and no other record could be its original.
-- Any other new object is rejected if it could be the copy of a record with a needed value, unless all of those are still
-  in the same row.
+- A new object may be a copy, as from `dataclasses.replace`. It inherits from the row whose key it takes, if no other record
+  could be its original. Within a row, no key says which thing a record describes. So there it must take the place of an
+  equal record, outside of any container.
+- Any other new object is rejected if it could be the copy of a record with a needed value, unless all of those are in
+  the same row, and stay there.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ class Origin:
     places: dict[tuple[_Record | None, str], _Record] = field(default_factory=dict)
     #: Whether it has needed values in a record that has no object of its own.
     unidentified_field: str | None = None
+    #: The classes of the new objects that have been stored in it.
+    new_classes: set[type] = field(default_factory=set)
 
 
 @dataclass(eq=False, slots=True)
@@ -44,6 +47,7 @@ class _Record:
 
     type: StoredRecord
     unknown: Entries
+    plain: dict[str, bytes]
     origin: Origin
     #: The name of a field with a needed value.
     needed: str | None
@@ -115,7 +119,8 @@ class UnknownFields:
 
     def _count(self, found: FoundRecord, origin: Origin, has_siblings: bool) -> _Record:
         cls = found.type.cls
-        record = _Record(found.type, found.unknown, origin, found.type.field_to_keep(found.unknown), has_siblings)
+        needed = found.type.field_to_keep(found.unknown)
+        record = _Record(found.type, found.unknown, found.plain, origin, needed, has_siblings)
         if record.needed:
             self._needed.setdefault(cls, []).append(record)
         self._has_unknown_values |= bool(found.unknown.values)
@@ -199,6 +204,12 @@ class UnknownFields:
             for record in self._needed.get(cls, ()):
                 if record.origin is not origin or record not in placed or cls in inheriting:
                     raise self._copied(record, origin.name)
+
+        origin.new_classes |= new
+        for record in origin.records:  # an earlier write may have stored its copy
+            if record and record.needed and record not in placed and record.type.cls in origin.new_classes:
+                raise self._copied(record, origin.name)
+
         self._check_row_itself(origin, found, placed)
         return records
 
@@ -255,10 +266,12 @@ def _place_of(found: FoundRecord, records: list[_Record | None]) -> tuple[_Recor
 
 
 def _record_at(origin: Origin, found: FoundRecord, records: list[_Record | None]) -> _Record | None:
-    """Returns the record of the same class whose place a written one takes."""
+    """Returns the record of the same class whose place a written one takes. Within a row, they must be equal."""
     place = _place_of(found, records)
     record = None if place is None else origin.places.get(place)
-    return record if record is not None and record.type.cls is found.type.cls else None
+    if record is None or record.type.cls is not found.type.cls:
+        return None
+    return record if found.parent == -1 or found.plain == record.plain else None
 
 
 def _fits(record: _Record, target: StoredRecord) -> bool:

@@ -278,8 +278,8 @@ class Command:
     def assign_copy(self):
         self.state.rows[self.key] = copied(self.row, known=self.known("Row"))
 
-    def edit_detail(self):
-        self.change(detail=updated(get(self.row, "detail"), known=self.known("Detail")))
+    def assign_copy_of_detail(self):
+        self.change(detail=copied(get(self.row, "detail")))
 
     def shuffle_lines(self):
         self.rng.shuffle(get(self.row, "lines"))
@@ -358,6 +358,17 @@ class Command:
 
     def reverse_copies_of_lines(self):
         self.change(lines=[copied(line) for line in reversed(get(self.row, "lines"))])
+
+    def edit_detail(self):
+        self.change(detail=updated(get(self.row, "detail"), known=self.known("Detail")))
+
+    def replace_detail(self):
+        self.change(detail=self.new("Detail"))
+
+    def add_copy_of_line_and_remove_it(self):
+        lines = get(self.row, "lines")
+        self.state.rows[self.key] = copied(self.row, lines=[*lines, copied(lines[0])])
+        del get(self.row, "lines")[0]
 
     def edit_line(self):
         lines = get(self.row, "lines")

@@ -3,7 +3,7 @@
 import copy
 import enum
 import pickle
-from dataclasses import field, make_dataclass, replace
+from dataclasses import asdict, field, make_dataclass, replace
 from datetime import datetime
 from typing import Annotated, Literal, NamedTuple, TypedDict
 from uuid import uuid4
@@ -82,6 +82,26 @@ def test_an_old_row_has_the_default_that_its_field_was_added_with(later):
 
     deployment.run(lambda desk: setattr(desk.users["ann"], "name", "Anne"))
     assert deployment.state.users["ann"] == Added("Anne", "first")
+
+
+@pytest.mark.parametrize(
+    ("wrap_type", "wrap", "unwrap"),
+    [
+        (lambda user: user, lambda user: user, lambda row: row),
+        (lambda user: user | None, lambda user: user, lambda row: row),
+        (lambda user: dict[str, list[user]] | int, lambda user: {"a": [user]}, lambda row: row["a"][0]),
+        (lambda user: tuple[int, user], lambda user: (1, user), lambda row: row[1]),
+        (lambda user: record("Team", ("lead", user)), lambda user: {"lead": user}, lambda row: row.lead),
+        (
+            lambda user: TypedDict("Team", {"lead": user, "deputy": user}, total=False),
+            lambda user: {"lead": user},
+            lambda row: row["lead"],
+        ),
+    ],
+)
+def test_the_dataclass_of_an_old_row_has_the_added_attribute_itself(wrap_type, wrap, unwrap):
+    deployment = upgraded(users_of(wrap_type(OldUser)), users_of(wrap_type(NewUser)), put("a", wrap(OldUser("Ann"))))
+    assert vars(unwrap(deployment.state.users["a"])) == {"name": "Ann", "nick": ""}
 
 
 def test_a_default_that_only_the_class_holds_is_stored_if_it_is_not_the_recorded_one():
@@ -375,6 +395,32 @@ def test_a_copy_of_one_field_does_not_inherit_from_another_of_its_class():
     deployment = rolled_back(users_of(order(OldItem)), users_of(New), put("a", New(NewItem("x", "note"), NewItem("y"))))
 
     rejection_of(deployment, lambda desk: setattr(desk.users["a"], "gift", replace(desk.users["a"].main)))
+
+
+def with_lead():
+    Old, New = (record("Team", ("lead", user), ("size", int)) for user in (OldUser, NewUser))
+    return rolled_back(users_of(Old), users_of(New), put("a", New(NewUser("Ann", "A"), 1)))
+
+
+def test_another_record_in_a_field_of_a_row_does_not_inherit_the_values_of_the_previous_one():
+    error = rejection_of(with_lead(), lambda desk: setattr(desk.users["a"], "lead", OldUser("Bob")))
+    assert error.data == {"field": "User.nick"}
+
+
+def test_an_unchanged_record_keeps_its_values_in_a_row_that_is_rebuilt():
+    deployment = with_lead()
+    deployment.run(lambda desk: desk.users.update(a=asdict(desk.users["a"]) | {"size": 2}))
+    assert asdict(deployment.state.users["a"]) == {"lead": {"name": "Ann", "nick": "A"}, "size": 2}
+
+
+def test_an_item_is_not_replaced_by_its_copy_in_two_writes():
+    def rename(desk):
+        (item,) = desk.users["a"]
+        desk.users["a"] += (replace(item, sku="y"),)
+        desk.users["a"] = desk.users["a"][1:]
+
+    new = users_of(tuple[NewItem, ...])
+    rejection_of(rolled_back(users_of(tuple[OldItem, ...]), new, put("a", (NewItem("x", "note"),))), rename)
 
 
 def test_a_record_is_not_moved_into_another_type():
