@@ -47,12 +47,28 @@ nav:
           - operations/containers.md
           - operations/custom-image.md
           - operations/continuous-backup.md
+      - Recipes:
+          - guides/embedding-recipes.md
+          - guides/deployment-recipes.md
+          - guides/scaling.md
       - Migrate:
           - guides/raftify-py.md
           - guides/coming-from.md
   - Look-up pages:
       - reference/troubleshooting.md
-      - reference/limits.md
+      - Limits and rare cases:
+          - reference/limits.md
+          - reference/limits/classes.md
+          - reference/limits/datastores.md
+          - reference/limits/datastore-releases.md
+          - reference/limits/embedding.md
+          - reference/limits/versions.md
+          - reference/limits/bytes-and-c.md
+          - reference/limits/production.md
+          - reference/limits/tls.md
+          - reference/limits/disks-and-memory.md
+          - reference/limits/failover.md
+          - reference/limits/recovery.md
       - Python API:
           - reference/api/node.md
           - reference/api/state-machines.md

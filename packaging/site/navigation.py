@@ -16,6 +16,7 @@ SEARCH_BOOSTS = {
     "guides": 2,
     "kit": 2,
     "reference": 0.5,
+    "reference/limits": 0.5,
     "reference/api": 0.1,
     "internals": 0.2,
     "contributing": 0.2,

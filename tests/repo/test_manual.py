@@ -8,6 +8,8 @@ from support.locations import ROOT
 DOCS = ROOT / "docs"
 INDEX = DOCS / "index.md"
 INTERNALS_INDEX = DOCS / "internals" / "index.md"
+LIMITS_INDEX = DOCS / "reference" / "limits.md"
+MAX_WORDS_IN_LIMITS = 4_000
 MAX_WORDS = 18_000
 
 
@@ -25,7 +27,7 @@ def test_the_index_numbers_twelve_pages_of_at_most_18000_words() -> None:
 
     words = {page: len((DOCS / page).read_text().split()) for _, page in numbered_pages()}
     assert len(words) == 12
-    assert sum(words.values()) <= MAX_WORDS, f"move rare cases to docs/reference/limits.md: {words}"
+    assert sum(words.values()) <= MAX_WORDS, f"move rare cases to docs/reference/limits/: {words}"
 
 
 def test_the_site_numbers_the_same_pages() -> None:
@@ -37,4 +39,12 @@ def test_every_page_is_in_the_index_for_its_readers() -> None:
     internal = {*DOCS.glob("internals/*.md"), *DOCS.glob("contributing/*.md")}
     assert internal - linked_from(INTERNALS_INDEX) == {INTERNALS_INDEX}
     assert internal & linked_from(INDEX) == {INTERNALS_INDEX}
-    assert set(DOCS.rglob("*.md")) - internal - linked_from(INDEX) == {INDEX}
+
+    limits = set(DOCS.glob("reference/limits/*.md"))
+    assert limits <= linked_from(LIMITS_INDEX)
+    assert set(DOCS.rglob("*.md")) - internal - limits - linked_from(INDEX) == {INDEX}
+
+
+def test_each_page_of_the_limits_has_at_most_4000_words() -> None:
+    words = {page.name: len(page.read_text().split()) for page in DOCS.glob("reference/limits/*.md")}
+    assert max(words.values()) <= MAX_WORDS_IN_LIMITS, f"split the longest page: {words}"

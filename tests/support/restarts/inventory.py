@@ -15,7 +15,7 @@ README = Page("README.md")
 TUTORIAL = Page("docs/tutorial.md")
 C_GUIDE = Page("docs/bytes-and-c.md")
 APPLICATIONS = Page("docs/applications.md")
-EMBEDDING = Page("docs/reference/limits.md")
+EMBEDDING = Page("docs/guides/embedding-recipes.md")
 KIT = Page("docs/kit/kit.md")
 MEMBERSHIP = Page("docs/maintain.md")
 VERSIONS = Page("docs/versions.md")
@@ -39,7 +39,7 @@ def _in_place_of_first_service(file: str, command: str, *packages: str) -> Recip
 
 
 def _shard(number: int, first_port: int) -> Recipe:
-    page = Page("docs/reference/limits.md")
+    page = Page("docs/guides/scaling.md")
     command = page.quote("python shards.py SHARD NODE")
     commands = [command.replace("SHARD NODE", f"{number} {node_id}") for node_id in (1, 2, 3)]
     return Recipe(page.saved("shards.py"), commands, counters.visits, first_port=first_port)
@@ -122,7 +122,7 @@ RECIPES = {
         "gunicorn",
     ),
     "embedding-daemon": Recipe(
-        KV | EMBEDDING.saved("daemon.py"),
+        KV | Page("docs/reference/limits/embedding.md").saved("daemon.py"),
         ["python daemon.py"],
         counters.tutorial,
         ready="",

@@ -53,17 +53,6 @@ def blocks_of(folder: str, *pages: str) -> list[Block]:
     return [block for page in pages for block in blocks(ROOT / "docs" / folder / page)]
 
 
-def blocks_in_limits(*sections: str) -> list[Block]:
-    """Returns the blocks under these headings of limits.md. Its sections are unrelated, and may use the same file names."""
-    page = ROOT / "docs" / "reference" / "limits.md"
-    lines = page.read_text().splitlines()
-
-    def section_of(block: Block) -> str:
-        return next(line for line in reversed(lines[: block.line]) if line.startswith("## ")).removeprefix("## ")
-
-    return [block for block in blocks(page) if section_of(block) in sections]
-
-
 def directed(directive: str) -> list[Block]:
     found = [block for page in (README, TUTORIAL) for block in blocks(page) if block.directive == directive]
     assert found, f"neither the README nor the tutorial has a block for: {directive}"

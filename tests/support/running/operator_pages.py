@@ -1,16 +1,17 @@
-"""The code blocks of the pages for operators: Deploy, Maintain, and their sections in the limits."""
+"""The code blocks of the pages for operators: Deploy, Maintain, and their sections in the limits and the recipes."""
 
 from __future__ import annotations
 
 from support.locations import ROOT
-from support.running.doc_examples import blocks
+from support.running.doc_examples import blocks, blocks_of
 
 DEPLOY = blocks(ROOT / "docs" / "deploy.md")
 MAINTAIN = blocks(ROOT / "docs" / "maintain.md")
-LIMITS = blocks(ROOT / "docs" / "reference" / "limits.md")
+LIMITS = blocks_of("reference/limits", "tls.md", "disks-and-memory.md", "failover.md")
+RECIPES = blocks_of("guides", "deployment-recipes.md")
 
 
 def code_of(directive: str) -> str:
     """Returns the text of the only block with this directive."""
-    (found,) = [block.text for block in DEPLOY + MAINTAIN + LIMITS if block.directive == directive]
+    (found,) = [block.text for block in DEPLOY + MAINTAIN + LIMITS + RECIPES if block.directive == directive]
     return found

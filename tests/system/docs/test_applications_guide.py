@@ -7,9 +7,9 @@ import pytest
 
 from support.polling import TIMEOUT
 from support.restarts.recipe import Page
-from support.running.doc_examples import blocks_in_limits, blocks_of, workspace_in
+from support.running.doc_examples import blocks_of, workspace_in
 
-BLOCKS = blocks_of(".", "applications.md") + blocks_in_limits("More ways to embed a node", "Clients in detail")
+BLOCKS = blocks_of(".", "applications.md", "reference/limits/embedding.md", "guides/embedding-recipes.md")
 GUIDE = {block.directive: block.text for block in BLOCKS if block.directive}
 PROGRAMS = ("shop.py", "app.py", "service.py", "join.py", "script.py", "daemon.py")
 EXAMPLE = Page("examples/fastapi/README.md")

@@ -25,7 +25,7 @@ from support.running.operator_pages import code_of
 from support.running.processes import Process, run_command
 
 PAGE = blocks_of("operations", "custom-image.md")
-WEB_SERVERS = blocks_of(".", "applications.md", "reference/limits.md")
+WEB_SERVERS = blocks_of(".", "applications.md", "guides/embedding-recipes.md")
 SAVED = {
     block.directive.removeprefix("save "): block.text
     for block in PAGE + WEB_SERVERS

@@ -1,4 +1,4 @@
-"""The Flask program of docs/reference/limits.md, under each server and through its reload."""
+"""The Flask program of docs/guides/embedding-recipes.md, under each server and through its reload."""
 
 import signal
 import urllib.request
@@ -10,7 +10,7 @@ import pytest
 from support.polling import TIMEOUT, eventually
 from support.running.doc_examples import blocks_of, workspace_in
 
-GUIDE = {block.directive: block.text for block in blocks_of(".", "applications.md", "reference/limits.md")}
+GUIDE = {block.directive: block.text for block in blocks_of(".", "applications.md", "guides/embedding-recipes.md")}
 DEBUG_SERVER, GUNICORN = GUIDE["serve flask_node.py"].splitlines()
 
 #: A request that lasts until the test creates a file.

@@ -1,4 +1,4 @@
-"""The web page of docs/reference/limits.md that follows the state."""
+"""The web page of docs/guides/embedding-recipes.md that follows the state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from support.running.processes import run_command
 def test_a_page_gets_each_change_and_holds_up_no_end(tmp_path: Path) -> None:
     for package in ("fastapi", "uvicorn"):
         pytest.importorskip(package)
-    page = {block.directive: block.text for block in blocks(ROOT / "docs" / "reference" / "limits.md")}
+    page = {block.directive: block.text for block in blocks(ROOT / "docs" / "guides" / "embedding-recipes.md")}
     workspace = workspace_in(tmp_path)
     (tmp_path / "live.py").write_text(page["save live.py"])
     with three_in(workspace), workspace.start(page["serve live.py"]) as server:

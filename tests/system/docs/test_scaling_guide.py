@@ -1,4 +1,4 @@
-"""The programs of "When one cluster is not enough" in docs/reference/limits.md, as written."""
+"""The programs of docs/guides/scaling.md, as written."""
 
 from contextlib import ExitStack
 

@@ -15,7 +15,7 @@ from raftify_ffi import Applied, ApplyError, Raft, Refused
 from raftify_ffi.testing import RaftClusters
 from support.harness import free_addrs, one_node, quick_config
 from support.locations import ROOT
-from support.running.doc_examples import blocks, blocks_in_limits
+from support.running.doc_examples import blocks
 from support.running.source_modules import module_of
 
 # The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarnin
 
 BLOCKS = [
     *blocks(ROOT / "docs" / "bytes-and-c.md"),
-    *blocks_in_limits("More about byte-level stores"),
+    *blocks(ROOT / "docs" / "reference" / "limits" / "bytes-and-c.md"),
     *blocks(ROOT / "examples" / "byte-stores.md"),
 ]
 GUIDE = [block for block in BLOCKS if block.language == "py"]

@@ -13,7 +13,7 @@ from support.locations import ROOT
 from support.running.cli_runner import answer
 from support.running.doc_examples import Workspace, blocks, workspace_in
 
-GUIDE = blocks(ROOT / "docs" / "versions.md") + blocks(ROOT / "docs" / "reference" / "limits.md")
+GUIDE = blocks(ROOT / "docs" / "versions.md") + blocks(ROOT / "docs" / "reference" / "limits" / "versions.md")
 REHEARSE = "raftify_cli rehearse --store hotel:Hotel --against deployed/hotel.py:Hotel -o table"
 
 

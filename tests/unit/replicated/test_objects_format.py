@@ -28,7 +28,7 @@ from support.running.source_modules import module_of
 
 PAGE = ROOT / "docs" / "internals" / "objects-format.md"
 CALL_FORMAT = ROOT / "docs" / "reference" / "call-format.md"
-LIMITS = ROOT / "docs" / "reference" / "limits.md"
+LIMITS = ROOT / "docs" / "reference" / "limits" / "classes.md"
 
 
 def test_the_examples_of_the_table_are_what_is_sent() -> None:
