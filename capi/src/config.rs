@@ -139,6 +139,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   machine_progress              0          the index that a long batch has reached: see below
 ///   renewal_prefixes              -          commands that go first under overload: see below
 ///   reserved_prefix               -          commands that clients may not propose: see below
+///   admin_prefix                  -          calls that need the admin role: see below
 ///   prepare                       never      when the leader's state machine judges commands: see below
 ///   prepare_command_size          0          size of commands that are always judged: see below
 ///   prepare_room                  -          bytes left below the state machine's own limit: see below
@@ -236,6 +237,12 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// "reserved_prefix": bytes in hexadecimal. The node rejects a client's command that starts with them,
 /// with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on
 /// all members.
+///
+/// "admin_prefix": bytes in hexadecimal. Over TLS, the node rejects a client's command, query or watch that
+/// starts with them with RAFTIFY_ERR_PERMISSION_DENIED, unless its certificate has the role admin or node. Without
+/// TLS, every client may make such calls. Only the node that a client connects to checks this, and releases before
+/// 0.9.0 do not. To make those reject the commands, start this prefix with "reserved_prefix": if "prepare" is
+/// "always", such commands are open to admins, and otherwise they stay reserved. Use the same value on all members.
 ///
 /// "prepare": "never", "quota" or "always". With "always", the leader delivers every command as
 /// RAFTIFY_EVENT_PREPARE before it logs it. With "quota" it does so only while the state has reached its

@@ -207,7 +207,25 @@ fn the_format_and_the_reserved_prefix_are_validated() {
         ("reserved_prefix", "f"),
         ("reserved_prefix", "+f"),
         ("reserved_prefix", "é"),
+        ("admin_prefix", "f"),
     ] {
         assert_eq!(config.set(name, value).unwrap_err().field.as_deref(), Some(name), "{value}");
+    }
+}
+
+#[test]
+fn an_admin_command_stays_reserved_unless_every_command_is_prepared() {
+    let mut config = Config::default();
+    assert!(!config.is_reserved(b"") && !config.is_reserved(b"ra"));
+
+    config.set("reserved_prefix", "72").unwrap();
+    config.set("prepare", "always").unwrap();
+    assert!(config.is_reserved(b"ra"));
+
+    config.set("admin_prefix", "7261").unwrap();
+    for (prepare, is_reserved) in [("never", true), ("quota", true), ("always", false)] {
+        config.set("prepare", prepare).unwrap();
+        assert_eq!(config.is_reserved(b"ra!"), is_reserved, "{prepare}");
+        assert!(config.is_reserved(b"r") && config.is_reserved(b"rra") && !config.is_reserved(b"ara"), "{prepare}");
     }
 }

@@ -27,7 +27,7 @@ use super::tls::test_ca::{write, Ca};
 use super::tls::Tls;
 use super::{Incoming, TlsFiles, TransportConfig, Unreachable};
 use crate::error::{Committed, Error, ErrorCode};
-use crate::request::Request;
+use crate::request::{InSession, Query, Request};
 
 /// The expected rights, written independently of the code. Each row adds to those before it.
 const RIGHTS: [(&str, &str); 4] = [
@@ -162,6 +162,77 @@ fn every_route_allows_exactly_the_rights_of_a_role() {
             let audited = log.iter().any(|line| line.starts_with("audit: \"alice\\n\" at ") && line.contains("repair"));
             assert_eq!(audited, ranks >= 3, "{log:?}");
             assert_eq!(log.iter().any(|line| line.contains("permission denied")), ranks < 4, "{log:?}");
+        });
+    }
+}
+
+/// Sends these bytes as every kind of command and query on every route, and returns whether each call was denied.
+async fn denials_of(channel: &SanitizedChannel, data: &'static [u8]) -> Vec<bool> {
+    let command = Bytes::from_static(data);
+    let query = Query { data: command.clone(), ..Query::default() };
+    let requests = [
+        Request::Propose(command.clone()),
+        Request::ProposeInGroup(1, command.clone()),
+        Request::ProposeInSession(InSession { session: 1, sequence: 1, ..InSession::default() }, command),
+        Request::Query(Query { seen: Some(0), ..query.clone() }),
+        Request::Query(Query { stale: true, ..query.clone() }),
+        Request::Query(query),
+    ];
+
+    let link = ClientLink::new(mpsc::unbounded_channel().0);
+    let stream = ClientConnection::open(channel.clone(), "node", Duration::from_secs(30), link).await.unwrap();
+    assert!(stream.has_stream());
+    let mut denials = Vec::new();
+    for request in requests {
+        let unary = ask("node", channel.clone(), &request, None, &Sent::default()).await;
+        let streamed = stream.ask("node", &request, None, &Sent::default()).await;
+        denials.extend([unary, streamed].map(|reply| reply.unwrap_err().code == ErrorCode::PermissionDenied));
+    }
+
+    let mut message = Vec::new();
+    prost::encoding::bytes::encode(1, &data.to_vec(), &mut message);
+    let reply = first_reply(channel, &format!("{METHODS}Propose"), Bare, message.into()).await;
+    denials.push(reply.unwrap_err().code() == tonic::Code::PermissionDenied);
+    denials
+}
+
+#[test]
+fn a_call_with_the_admin_prefix_needs_that_role_on_every_route() {
+    // The role, the node's prefix, the call, and whether it is denied.
+    let cases: [(&str, &[u8], &'static [u8], bool); 8] = [
+        ("read-only", b"adm", b"adm!", true),
+        ("client", b"adm", b"adm!", true),
+        ("client", b"adm", b"adm", true),
+        ("client", b"adm", b"ad", false),
+        ("client", b"adm", b"!adm", false),
+        ("client", b"", b"adm!", false),
+        ("admin", b"adm", b"adm!", false),
+        ("node", b"adm", b"adm!", false),
+    ];
+    for (role, prefix, data, is_denied) in cases {
+        run(async {
+            let (ca, dirs) = (Ca::new("ours"), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+            let tls = Tls::of_node(&files(&ca, &dirs[0], Some("node")), "127.0.0.1:0").unwrap();
+            let config = TransportConfig { tls, admin_prefix: prefix.to_vec(), ..settings(1, "127.0.0.1:0") };
+            let mut host = Host::start(config).await;
+            let channel = dial(&files(&ca, &dirs[1], Some(role)), &host.transport.local_addr()).await.unwrap();
+
+            let mut reached = 0;
+            let driver = async {
+                while let Some(incoming) = host.heard.recv().await {
+                    if let Incoming::Call { answer, .. } = incoming {
+                        reached += 1;
+                        let _ = answer.send(Err(Error::not_done(ErrorCode::Internal, "reached the driver")));
+                    }
+                }
+            };
+            let denials = tokio::select! {
+                denials = denials_of(&channel, data) => denials,
+                () = driver => panic!("the transport has ended"),
+            };
+
+            assert!(denials.iter().all(|denied| *denied == is_denied), "{role} sent {data:?}: {denials:?}");
+            assert_eq!(reached, if is_denied { 0 } else { denials.len() }, "{role} sent {data:?}");
         });
     }
 }

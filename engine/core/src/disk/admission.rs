@@ -45,8 +45,7 @@ impl<'a> Admission<'a> {
     /// can tell. So may the commands that members reserve for themselves.
     pub fn check(&mut self, kind: EntryKind, data: &[u8], is_retry: bool) -> Result<()> {
         let needed = room_for(self.pipeline, 1, data.len() as u64);
-        let prefix = &self.local.config.reserved_prefix;
-        let fits = match is_retry || (!prefix.is_empty() && data.starts_with(prefix)) {
+        let fits = match is_retry || self.local.config.is_reserved(data) {
             true => needed.for_freeing <= self.left.for_freeing,
             false => needed.for_growth <= self.left.for_growth,
         };

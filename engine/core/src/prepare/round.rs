@@ -403,9 +403,7 @@ impl PrepareStep {
         asked: bool,
         full: impl Fn() -> Rejection,
     ) -> Option<Held> {
-        let prefix = &local.config.reserved_prefix;
-        let exempt =
-            local.config.prepare == PrepareMode::Quota && !prefix.is_empty() && command.data.starts_with(prefix);
+        let exempt = local.config.prepare == PrepareMode::Quota && local.config.is_reserved(&command.data);
         let limit = local.config.max_proposal_size;
         let is_immediate = matches!(verdict, PrepareVerdict::Immediate(_));
         let answer = match verdict {

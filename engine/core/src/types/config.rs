@@ -10,6 +10,7 @@ use super::error::{Error, Result};
 use super::key_text;
 use super::machine_version::{self, MachineVersion, PREPARE_FORMAT, SWITCH_FORMAT};
 use super::prepare::PrepareMode;
+use super::request::has_prefix;
 use super::status::ShareStatus;
 use super::timing::{
     GivenTiming, DEFAULT_ELECTION_TICKS, DEFAULT_ELECTION_TIMEOUT, DEFAULT_HEARTBEAT_TICKS, DEFAULT_TICK,
@@ -260,6 +261,9 @@ settings! {
     machine_progress: u64 = 0, number;
     /// Clients may not propose commands that start with these bytes. Empty if none are reserved.
     reserved_prefix: Vec<u8> = Vec::new(), hex;
+    /// A client needs the admin role for commands and queries that start with these bytes (S32, roles). Empty if it
+    /// needs that for none.
+    admin_prefix: Vec<u8> = Vec::new(), hex;
     /// Commands that start with one of these renew leases, and never wait behind others (S39, admission).
     renewal_prefixes: Vec<Vec<u8>> = Vec::new(), hex_list;
     /// When the leader's state machine judges commands before they are logged (S27, prepare step).
@@ -539,6 +543,15 @@ impl Config {
     /// The size of the largest encoded call of a client.
     pub fn max_call_bytes(&self) -> u64 {
         self.max_proposal_size.saturating_add(1 << 20)
+    }
+
+    /// Whether only members may propose this command.
+    ///
+    /// `admin_prefix` may extend `reserved_prefix`, so that a release that checks no role for it rejects those commands.
+    /// They are then open to admins only if the prepare step sees each one, and can keep it out of the log.
+    pub fn is_reserved(&self, command: &[u8]) -> bool {
+        let is_for_admins = self.prepare == PrepareMode::Always && has_prefix(command, &self.admin_prefix);
+        has_prefix(command, &self.reserved_prefix) && !is_for_admins
     }
 
     /// Sets one field of a running node. Rejects settings that are fixed at startup, and invalid values; the

@@ -185,14 +185,13 @@ impl Request {
         matches!(self, Request::Query(query) if query.stale)
     }
 
-    /// Whether the request proposes a command that starts with this prefix. An empty prefix reserves
-    /// nothing.
-    pub fn is_reserved(&self, prefix: &[u8]) -> bool {
+    /// Returns the command that the request proposes, if any.
+    pub fn proposed(&self) -> Option<&[u8]> {
         match self {
             Request::Propose(data) | Request::ProposeInGroup(_, data) | Request::ProposeInSession(_, data) => {
-                !prefix.is_empty() && data.starts_with(prefix)
+                Some(data)
             }
-            _ => false,
+            _ => None,
         }
     }
 
@@ -206,6 +205,11 @@ impl Request {
             _ => 0,
         }
     }
+}
+
+/// Whether a command or a query starts with a configured prefix. An empty prefix matches nothing.
+pub fn has_prefix(data: &[u8], prefix: &[u8]) -> bool {
+    !prefix.is_empty() && data.starts_with(prefix)
 }
 
 /// A ticket for a node that wants to join: the id reserved for it, and where the cluster is.

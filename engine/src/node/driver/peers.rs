@@ -184,7 +184,7 @@ impl Driver {
             Incoming::OverloadTimeouts(count) => self.core.note_overload_timeouts(count.into()),
             Incoming::ClientClosed(end) => self.closed_clients.push(end.receive()),
             Incoming::Call { client, request, timeout, answer } => {
-                if request.is_reserved(&self.options.config.reserved_prefix) {
+                if request.proposed().is_some_and(|command| self.options.config.is_reserved(command)) {
                     let text = "this command is reserved for cluster members, and clients cannot propose it; use the public commands of the state machine";
                     let _ = answer.send(Err(Error::not_done(ErrorCode::InvalidArgument, text).lasting()));
                     return;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use super::shared::TransportShared;
 use crate::error::{Error, ErrorCode, Result};
-use crate::request::{MemberChange, Request};
+use crate::request::{has_prefix, MemberChange, Request};
 use crate::transport::tls::identity::Identity;
 use crate::transport::tls::roles::Role;
 
@@ -33,14 +33,19 @@ pub enum Action<'a> {
 impl Action<'_> {
     /// Returns the lowest role that may do this, and a phrase for it. There is no default arm, so that a new
     /// request cannot be added without a decision.
-    fn needs(self) -> (Role, &'static str) {
+    fn needs(self, admin_prefix: &[u8]) -> (Role, &'static str) {
         let request = match self {
             Action::Request(request) => request,
             Action::Backup => return (Role::Admin, "take a backup"),
             Action::ReadLog => return (Role::Admin, "follow the log"),
             Action::Replicate => return (Role::Node, "send Raft messages"),
         };
+        if request.proposed().is_some_and(|command| has_prefix(command, admin_prefix)) {
+            return (Role::Admin, "change the data directly");
+        }
+
         match request {
+            Request::Query(query) if has_prefix(&query.data, admin_prefix) => (Role::Admin, "read the data directly"),
             Request::Read | Request::Query(_) | Request::Status => (Role::ReadOnly, "read"),
             Request::Propose(_)
             | Request::ProposeInGroup(..)
@@ -54,7 +59,7 @@ impl Action<'_> {
             Request::Admin(command) => (Role::Admin, command.describe().0),
             Request::AcknowledgeReplacedStates => (Role::Admin, "acknowledge replaced states"),
             Request::Snapshot => (Role::Admin, "take a snapshot"),
-            Request::Message(_) => Action::Replicate.needs(),
+            Request::Message(_) => Action::Replicate.needs(admin_prefix),
         }
     }
 
@@ -92,7 +97,7 @@ impl Caller {
     /// Fails with `PermissionDenied` unless the caller's role allows the action. Logs denials and administrative
     /// actions.
     pub fn authorize(&self, shared: &TransportShared, action: Action<'_>) -> Result<()> {
-        let (needed, verb) = action.needs();
+        let (needed, verb) = action.needs(&shared.config.admin_prefix);
         if let Some(reason) = self.denial(needed, verb) {
             shared.log_rejection("request", self.addr, reason.clone());
             return Err(Error::not_done(ErrorCode::PermissionDenied, reason).lasting());
