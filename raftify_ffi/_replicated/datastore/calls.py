@@ -134,9 +134,14 @@ class _Result:
                 pass
 
         try:
-            converted = ResultConversion(self._stored_classes).convert(Raw(data), self.shape)
+            return self._read_converted(data)
         except Mismatch as mismatch:
-            raise self._unreadable(mismatch) from None
+            raise self._unreadable(str(mismatch)) from None
+        except msgspec.ValidationError as error:
+            raise self._unreadable(f"cannot decode the result ({error})") from None
+
+    def _read_converted(self, data: bytes) -> Any:
+        converted = ResultConversion(self._stored_classes).convert(Raw(data), self.shape)
         try:
             return self._read_exact(converted)
         except msgspec.ValidationError:
@@ -144,8 +149,8 @@ class _Result:
                 raise
             return self._read_unconstrained(converted)
 
-    def _unreadable(self, mismatch: Mismatch) -> RaftError:
-        where, reason = self._signature.where, f"the caller's release {mismatch}"
+    def _unreadable(self, problem: str) -> RaftError:
+        where, reason = self._signature.where, f"the caller's release {problem}"
         advice = "the caller and the nodes run the same release"
         if isinstance(self._method, Command):
             return ResultLost(f"{where} was applied, but {reason}; do not repeat it, and read the data once {advice}")

@@ -261,6 +261,7 @@ def test_a_result_with_a_new_field_is_read_in_both_directions(kind):
         ("kind: Literal['a'] = 'a'", "kind: Literal['a', 'b'] = 'b'", "does not know the value 'b' of `return.kind`"),
         ("size: int = 0", "size: int | None = None", "does not allow None for `return.size`"),
         ("size: int", "pass", "requires `return.size`, which the result lacks"),
+        ("size: int = 0", "size: str = 'large'", "cannot decode the result (Expected `int`, got `str`"),
         ("id: UUID = field(default_factory=uuid4)", "pass", "requires `return.id`"),
         ("size: int = 0", "count: int = 5", "expects `return.size`, which may have been renamed to `return.count`"),
     ],
