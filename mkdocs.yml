@@ -20,6 +20,9 @@ nav:
       - 11. Maintain: maintain.md
       - 12. Guarantees: guarantees.md
   - Add-ons:
+      - Deterministic classes:
+          - guides/deterministic-classes.md
+          - guides/class-versions.md
       - Coordinate processes:
           - kit/kit.md
           - kit/locks.md

@@ -10,7 +10,7 @@ INDEX = DOCS / "index.md"
 INTERNALS_INDEX = DOCS / "internals" / "index.md"
 LIMITS_INDEX = DOCS / "reference" / "limits.md"
 MAX_WORDS_IN_LIMITS = 4_000
-MAX_WORDS = 18_000
+MAX_WORDS = 16_000
 
 
 def numbered_pages() -> list[tuple[int, str]]:
@@ -22,7 +22,7 @@ def linked_from(index: Path) -> set[Path]:
     return {(index.parent / target).resolve() for target in re.findall(r"\]\(([^)#]+)", index.read_text())}
 
 
-def test_the_index_numbers_twelve_pages_of_at_most_18000_words() -> None:
+def test_the_index_numbers_twelve_pages_of_at_most_16000_words() -> None:
     assert [number for number, _ in numbered_pages()] == list(range(1, 13))
 
     words = {page: len((DOCS / page).read_text().split()) for _, page in numbered_pages()}

@@ -1,4 +1,4 @@
-// Calls a command and a query of the Python class Accounts, from docs/classes.md.
+// Calls a command and a query of the Python class Accounts, from docs/guides/deterministic-classes.md.
 //
 //	deposit HOST:PORT[,HOST:PORT...]
 //

@@ -14,12 +14,12 @@ from support.locations import ROOT
 from support.running.doc_examples import blocks
 from support.running.source_modules import module_of
 
-GUIDE = ROOT / "docs" / "classes.md"
+GUIDE = ROOT / "docs" / "guides" / "deterministic-classes.md"
 
 
 @pytest.fixture
 def accounts(tmp_path: Path) -> ModuleType:
-    """The first program of the guide to classes."""
+    """The first program of the guide to deterministic classes."""
     (program,) = [block.text for block in blocks(GUIDE) if block.directive == "save accounts.py"]
     return module_of(tmp_path / "accounts.py", program)
 

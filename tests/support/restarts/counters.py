@@ -48,6 +48,10 @@ def tutorial(node: Node) -> int:
     return count
 
 
+def desk(node: Node) -> int:
+    return _call(node, "open", "coffee")
+
+
 def hotel(node: Node) -> int:
     return _call(node, "book", "ann")
 

@@ -18,7 +18,8 @@ APPLICATIONS = Page("docs/applications.md")
 EMBEDDING = Page("docs/guides/embedding-recipes.md")
 KIT = Page("docs/kit/kit.md")
 MEMBERSHIP = Page("docs/maintain.md")
-VERSIONS = Page("docs/versions.md")
+CLASSES = Page("docs/classes.md")
+VERSIONS = Page("docs/guides/class-versions.md")
 FASTAPI = Page("examples/fastapi/README.md")
 PROGRAMS = Page("examples/programs/README.md")
 PYTHON = Page("examples/python/README.md")
@@ -133,6 +134,7 @@ RECIPES = {
         counters.tutorial,
         ready=">>>",
     ),
+    "datastore": Recipe(CLASSES.saved("desk.py"), [CLASSES.quote("python desk.py")], counters.desk),
     "versions": Recipe(
         {"hotel.py": VERSIONS.code("first release")},
         for_each_id(VERSIONS.quote("python hotel.py 1")),
@@ -217,7 +219,7 @@ RECIPES = {
 
 SCRIPTS = {
     "objects": Script(
-        Page("docs/classes.md").saved("accounts.py"),
+        Page("docs/guides/deterministic-classes.md").saved("accounts.py"),
         "python accounts.py",
         "ann has 40, and all have 40\n",
     ),

@@ -6,9 +6,11 @@ import contextlib
 import re
 import shlex
 import subprocess
+import textwrap
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from support.harness import wait_settled_at
 from support.locations import ROOT
@@ -57,6 +59,23 @@ def directed(directive: str) -> list[Block]:
     found = [block for page in (README, TUTORIAL) for block in blocks(page) if block.directive == directive]
     assert found, f"neither the README nor the tutorial has a block for: {directive}"
     return found
+
+
+def patched(program: str, diff: str) -> str:
+    """Applies a `diff` block, whose hunks are separated by lines of `@@`."""
+    for hunk in diff.split("@@\n"):
+        lines = hunk.splitlines(keepends=True)
+        old = "".join(line[1:] for line in lines if not line.startswith("+"))
+        new = "".join(line[1:] for line in lines if not line.startswith("-"))
+        assert program.count(old) == 1, hunk
+        program = program.replace(old, new)
+    return program
+
+
+async def run_block(code: str, **names: Any) -> None:
+    """Runs a block that uses `await` outside a function."""
+    exec("async def block():\n" + textwrap.indent(code, "    "), names)
+    await names["block"]()
 
 
 @dataclass(frozen=True)

@@ -25,7 +25,7 @@ import pytest
 from support.harness import free_addrs, wait_settled_at
 from support.locations import ROOT
 from support.polling import TIMEOUT
-from support.running.doc_examples import README, TUTORIAL, Workspace, blocks, directed, three_in, workspace_in
+from support.running.doc_examples import README, TUTORIAL, Workspace, blocks, directed, patched, three_in, workspace_in
 from support.running.processes import Process
 
 
@@ -265,16 +265,6 @@ def test_each_step_of_the_tutorial_prints_what_it_shows(workspace: Workspace) ->
 def stop(node: Process) -> None:
     node.interrupt(signal.SIGINT)
     assert node.wait(TIMEOUT) == 0
-
-
-def patched(program: str, diff: str) -> str:
-    for hunk in diff.split("@@\n"):
-        lines = hunk.splitlines(keepends=True)
-        old = "".join(line[1:] for line in lines if not line.startswith("+"))
-        new = "".join(line[1:] for line in lines if not line.startswith("-"))
-        assert program.count(old) == 1, hunk
-        program = program.replace(old, new)
-    return program
 
 
 def check_the_unmarked_command_is_refused(workspace: Workspace) -> None:

@@ -253,7 +253,8 @@ def test_a_program_in_node_calls_a_python_class_by_the_names_of_its_methods(prog
         return done.returncode, (done.stdout + done.stderr).rstrip()
 
     (tmp_path / "accounts.py").write_text(ACCOUNTS)
-    with Process([sys.executable, "accounts.py", str(ROOT / "docs" / "classes.md"), address], tmp_path) as cluster:
+    guide = ROOT / "docs" / "guides" / "deterministic-classes.md"
+    with Process([sys.executable, "accounts.py", str(guide), address], tmp_path) as cluster:
         cluster.wait_for_line("serves")
         assert call("deposit", "who=ann", "amount=30") == (0, "30")
         assert call("withdraw", "who=ann", "amount=10") == (0, "20")

@@ -1,4 +1,4 @@
-"""`check` finds the kit's parts deterministic (docs/testing.md)."""
+"""`check` finds the kit's parts deterministic (docs/guides/deterministic-classes.md)."""
 
 from typing import Any
 

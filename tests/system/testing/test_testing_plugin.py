@@ -10,10 +10,12 @@ import pytest
 
 import raftify_ffi
 from support.locations import ROOT
+from support.restarts.recipe import Page
 from support.running.doc_examples import blocks
 from support.running.processes import run_command
 
-ACCOUNTS = next(block.text for block in blocks(ROOT / "docs" / "classes.md") if block.directive == "save accounts.py")
+GUIDE = Page("docs/guides/deterministic-classes.md")
+ACCOUNTS = GUIDE.code("save accounts.py")
 
 #: The start of pytest with the package that this test runs on. A source tree has no entry point by
 #: which pytest finds the plugin.
@@ -33,10 +35,13 @@ def run_pytest(directory: Path, *arguments: str) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
-def test_the_programs_of_the_page_run_as_written(tmp_path: Path) -> None:
+def test_the_programs_of_the_pages_run_as_written(tmp_path: Path) -> None:
     pytest.importorskip("pytest_asyncio")
     (tmp_path / "accounts.py").write_text(ACCOUNTS)
+    (tmp_path / "desk.py").write_text(Page("docs/classes.md").code("save desk.py"))
+
     shown = [block for block in blocks(ROOT / "docs" / "testing.md") if block.language == "py"]
+    shown += [block for block in blocks(GUIDE.path) if block.directive == "save test_check.py"]
     for block in shown:
         (tmp_path / block.directive.removeprefix("save ")).write_text(block.text)
     code, text = run_pytest(tmp_path, "-o", "asyncio_mode=auto")

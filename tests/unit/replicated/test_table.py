@@ -294,7 +294,8 @@ def test_the_size_of_a_table_is_close_to_its_memory(length: int, monkeypatch: py
 
 
 def test_the_example_of_the_guide_works(monkeypatch: pytest.MonkeyPatch) -> None:
-    (block,) = [one for one in blocks(ROOT / "docs" / "classes.md") if one.directive == "save orders.py"]
+    guide = ROOT / "docs" / "guides" / "deterministic-classes.md"
+    (block,) = [one for one in blocks(guide) if one.directive == "save orders.py"]
     monkeypatch.setitem(sys.modules, "orders", module := ModuleType("orders"))
     exec(block.text, vars(module))
     replica = Replica(module.Orders)

@@ -1,4 +1,4 @@
-"""Deploys each release of the manual's hotel example (docs/versions.md) to three processes."""
+"""Deploys each release of the hotel example (docs/guides/class-versions.md) to three processes."""
 
 from __future__ import annotations
 
@@ -9,25 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from support.locations import ROOT
 from support.running.cli_runner import answer
-from support.running.doc_examples import Workspace, blocks, workspace_in
+from support.running.doc_examples import Workspace, blocks_of, patched, workspace_in
 
-GUIDE = blocks(ROOT / "docs" / "versions.md") + blocks(ROOT / "docs" / "reference" / "limits" / "versions.md")
+GUIDE = blocks_of(".", "guides/class-versions.md", "reference/limits/versions.md")
 REHEARSE = "raftify_cli rehearse --store hotel:Hotel --against deployed/hotel.py:Hotel -o table"
 
 
 def texts(directive: str) -> list[str]:
     return [block.text for block in GUIDE if block.directive == directive]
-
-
-def patched(program: str, diff: str) -> str:
-    for hunk in diff.split("@@\n"):
-        lines = hunk.splitlines(keepends=True)
-        old, new = ("".join(line[1:] for line in lines if line[0] != sign) for sign in "+-")
-        assert program.count(old) == 1, old
-        program = program.replace(old, new)
-    return program
 
 
 def check_calls(workspace: Workspace, session: str) -> None:
