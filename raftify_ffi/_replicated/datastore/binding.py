@@ -194,7 +194,7 @@ class _GuardedTable(Table[Any, Any]):
     def __setitem__(self, key: Any, value: Any) -> None:
         if RUNNING.moment is not self._moment:
             raise read_only_error(self._type.where)
-        RUNNING.changes.write(self, self._key(key), value)
+        super().__setitem__(key, value)
 
     def __delitem__(self, key: Any) -> None:
         if RUNNING.moment is not self._moment:

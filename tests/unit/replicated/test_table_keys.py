@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec import Meta
 
-from raftify_ffi import Datastore, Refused, Replicated, Since, Table, command, query
+from raftify_ffi import ApplyError, Datastore, Refused, Replicated, Since, Table, command, query
 from raftify_ffi._replicated.datastore.schema import own_schema, type_text
 from raftify_ffi._replicated.formats import CLASS_FORMAT, NEWEST_FORMAT, SHORT_BOUND_FORMAT
 from raftify_ffi._replicated.snapshot.rows import head_of
@@ -183,6 +183,24 @@ def test_a_value_outside_the_type_is_absent_and_cannot_be_stored(key_type: Any, 
     with pytest.raises(TypeError, match=r"invalid key for Store\.rows: .* is not a value of its type"):
         table[key] = 1
     assert (key in table, table.get(key), len(table)) == (False, None, 0)
+
+
+@pytest.mark.parametrize(
+    ("key_type", "key"),
+    [(State, "opne"), (tuple[int, Literal["a"]], (1, "b")), (datetime, datetime.min.replace(tzinfo=EAST))],
+)
+def test_a_datastore_on_a_node_rejects_a_key_that_no_scan_could_return(key_type: Any, key: Any) -> None:
+    class Store(Datastore):
+        rows: Table[key_type, int]
+
+        @command
+        def put(self) -> None:
+            self.rows[key] = 1
+
+    pair = Pair(Store)
+    with pytest.raises(ApplyError, match=r"invalid key for Store\.rows"):
+        pair.call(Store.put)
+    assert list(pair.state.rows) == []
 
 
 # ---- snapshots, digests and tools ------------------------------------------------------------------------------------
