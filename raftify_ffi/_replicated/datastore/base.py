@@ -17,6 +17,7 @@ from ..definition.signature import Signature
 from ..formats import DATASTORE_FORMAT
 from ..table.field import TableType
 from ..table.index_markers import Index
+from ..table.typed import Table
 from .calls import across_releases
 from .indexes.declared import reject_indexes_in_records
 from .retired import check_retired, checked_entries
@@ -59,6 +60,13 @@ def _check_fields(kind: str, layout: Layout) -> None:
             raise TypeError(
                 f"{kind}.{name} is a part, which a datastore cannot have; move the fields of {part.cls.__name__} into "
                 f"{kind}, or store them as the rows of a Table"
+            )
+
+    for table in layout.tables.values():
+        if table.cls is not Table:  # a node replaces each table with one that only commands can write
+            raise TypeError(
+                f"{table.where} is a subclass of Table, which a datastore cannot have; declare it as a Table, and move "
+                f"the methods of {table.cls.__name__} into {kind}"
             )
 
     for name, field in layout.fields.items():

@@ -97,5 +97,5 @@ def reject_misplaced_index(where: str, annotation: Any) -> None:
             f"{where} has {getattr(annotation, '__name__', annotation)}, which must annotate a whole table of a Datastore "
             'and name fields of its rows, as in `users: Annotated[Table[int, User], Unique("email")]`'
         )
-    for inner in typing.get_args(annotation):
+    for inner in annotation if isinstance(annotation, (list, tuple)) else typing.get_args(annotation):
         reject_misplaced_index(where, inner)

@@ -8,7 +8,7 @@ import random
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
-from typing import Annotated, Literal, NamedTuple, TypedDict
+from typing import Annotated, Literal, NamedTuple, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -60,6 +60,14 @@ class Misplaced:
     email: Annotated[str, Unique("email")]
 
 
+class Guest(NamedTuple):
+    email: str
+
+
+class OwnTable(Table[TypeVar("K"), TypeVar("V")]):
+    pass
+
+
 @pytest.mark.parametrize(
     ("annotation", "text"),
     [
@@ -68,6 +76,10 @@ class Misplaced:
         (Annotated[Table[int, str], Index("email")], "needs rows with named fields"),
         (Annotated[Table[int, User], Index("age"), Unique("age")], 'has two indexes on "age"'),
         (Annotated[Table[int, User], Unique], "has Unique, which must annotate a whole table"),
+        (Annotated[Table[int, User], [Unique("email"), Index("age")]], "must annotate a whole table"),
+        (Annotated[Table[int, User | Guest], Index("email")], "make the records of the union tagged Structs"),
+        (Annotated[OwnTable[int, User], Index("age")], "is a subclass of Table, .* declare it as a Table"),
+        (OwnTable[int, User], "is a subclass of Table"),
         (Table[int, Annotated[User, Index("age")]], "must annotate a whole table"),
         (Annotated[str, Index("age")], "must annotate a whole table"),
         (Table[int, Misplaced], r'Misplaced\.email has Unique\("email"\), which must annotate a whole table'),
@@ -256,6 +268,17 @@ def test_a_missing_value_counts_as_none(kind, row):
     assert list(rows.by("name").scan(prefix=(None,))) == [(1, row)]
 
 
+class Patch(msgspec.Struct):
+    rank: int | msgspec.UnsetType = msgspec.UNSET
+
+
+def test_an_unset_value_counts_as_none_also_in_a_lookup():
+    rows = class_with(Annotated[Table[int, Patch], Unique("rank")])().rows
+    rows.update({1: Patch(5), 2: Patch(), 3: Patch()})
+    assert list(rows.by("rank").scan_keys(after=(rows[2].rank, 2))) == [3, 1]
+    assert rows.by("rank").get(rows[2].rank) is None
+
+
 # ---- in commands -----------------------------------------------------------------------------------------------------
 
 
@@ -337,6 +360,20 @@ def test_a_lookup_encodes_only_the_rows_whose_indexed_fields_have_changed():
 
     in_command(desk, edit)
     assert desk.users.by("email").get("cy") == User("cy")
+
+
+def test_a_lookup_follows_a_list_that_stands_in_for_a_tuple():
+    row = make_dataclass("Row", [("place", tuple[int, int])])
+    shop = class_with(Annotated[Table[int, row], Unique("place")])()
+    shop.rows[1] = row((0, 0))
+
+    def move():
+        shop.rows[1].place = [0, 0]
+        for step in (1, 2):
+            shop.rows[1].place[0] = step
+            assert shop.rows.by("place").get((step, 0)) is shop.rows[1]
+
+    in_command(shop, move)
 
 
 def test_a_scan_skips_a_row_that_the_loop_has_moved_out_of_its_range():

@@ -15,7 +15,7 @@ from ...table.byte_table import ByteTable
 from ...table.changes import Changes
 from ...table.index_markers import Index, Unique, quoted, reject_misplaced_index
 from ...table.typed import Table
-from ..schema import Member, flattened, members_of, type_text
+from ..schema import RECORD, Member, flattened, members_of, type_text
 from .entries import IndexDefinition, TableIndexes, attach_indexes, indexes_of
 from .row_reader import RowReader, field_type
 from .unique import check_transaction
@@ -38,6 +38,12 @@ class DeclaredIndexes:
         members = members_of(row)
         #: Whether the fields of every row are attributes.
         self._has_attributes = not any(isinstance(one, (seen.TypedDictType, seen.NoneType)) for one in flattened(row))
+
+        if len({member.is_array for member in members if member.kind == RECORD}) > 1:
+            raise TypeError(
+                f"{where} cannot have an index, because only some of its rows are stored as arrays; make the records "
+                "of the union tagged Structs"
+            )
 
         #: The name under which each indexed field is stored.
         self._stored_names: dict[str, str] = {}

@@ -1,7 +1,7 @@
 """Stores the rows whose indexed fields a command has changed in place, so that a lookup finds them.
 
 A command may hold thousands of rows, and look up thousands. So a lookup encodes none of them, and only compares the objects
-in the index's fields with the ones that the previous lookup saw. Such objects are immutable.
+in the index's fields with the ones that the previous lookup saw.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from .row_reader import ROW_ERRORS
 
 #: Differs from the value of every field.
 _UNSEEN: Final = object()
+#: A field accepts these in place of a tuple or bytes. They can change in place, so each lookup stores their row.
+_MUTABLE_TYPES: Final = (list, bytearray)
 
 
 class HeldRows:
@@ -80,7 +82,7 @@ class HeldRows:
         values = [get(row) for get in self._getters]
         self._items[place], self._rows[place] = (item,), (row,)
         for column, value in zip(self._columns, values):
-            column[place] = (value,)
+            column[place] = (_UNSEEN if isinstance(value, _MUTABLE_TYPES) else value,)
 
     def _realign(self) -> None:
         """Follows the rows that have been deleted, assigned or stored since. The latter two then count as changed."""

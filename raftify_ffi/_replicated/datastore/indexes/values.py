@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
-from msgspec import msgpack
+from msgspec import UNSET, msgpack
 
 from ...codec.zones import decode_with_zones
 from ...table.keys import encode_float, encode_item, encode_text
@@ -48,7 +48,7 @@ _NUMBERS: Final = {"int": int, "float": float, "Decimal": Decimal}
 class ValueCodec(NamedTuple):
     #: Takes a value other than None that has been decoded from a row without its type.
     encode_stored: Callable[[Any], bytes]
-    #: Takes None or a value of the application. Raises `TypeError` for one of another type.
+    #: Takes None, `UNSET` or a value of the application. Raises `TypeError` for one of another type.
     encode: Callable[[Any], bytes]
     #: Codecs with the same name give a value the same bytes.
     name: str
@@ -75,7 +75,7 @@ def _codec(
     to_stored: Callable[[Any], Any] = lambda value: value,
 ) -> ValueCodec:
     def encode(value: Any) -> bytes:
-        if value is None:
+        if value is None or value is UNSET:
             return ENCODED_NONE
         if not isinstance(value, classes):
             raise TypeError(f"expected {name}, got {type(value).__name__}")
@@ -90,7 +90,7 @@ def _tuple_codec(items: list[ValueCodec]) -> ValueCodec:
         return _ORDINARY + b"".join([ENCODED_NONE if one is None else codec.encode_stored(one) for codec, one in pairs])
 
     def encode(values: Any) -> bytes:
-        if values is None:
+        if values is None or values is UNSET:
             return ENCODED_NONE
         if not isinstance(values, tuple) or len(values) != len(items):
             raise TypeError(f"expected a tuple of {len(items)} items")

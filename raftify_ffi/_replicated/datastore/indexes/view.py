@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from msgspec import UNSET
+
 from ...context import RUNNING
 from ...table.byte_table import end_of_prefix
 from ...table.index_markers import quoted
@@ -39,7 +41,7 @@ class TableIndexView(IndexView[Any, Any]):
         if len(values) != len(self._fields):
             raise TypeError(f"{self!r}.get takes one argument for each field, but got {len(values)}")
         value = self._encode("value", values)
-        if None in values:
+        if None in values or UNSET in values:
             return None
 
         self._catch_up()
