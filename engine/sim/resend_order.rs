@@ -1,5 +1,6 @@
 //! A client's connections end while the commands of its session wait on the leader (S39, admission). The client resends
-//! them in order on each new connection, and the cluster must apply them in that order.
+//! them in order on each new connection, and the cluster must apply them in that order. The same holds for a member's own
+//! session, when its stream to the leader ends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,6 +18,7 @@ use crate::sim::units::{MILLI, SECOND};
 use crate::sim::world::World;
 
 const LEADER: u64 = 1;
+const FOLLOWER: u64 = 2;
 const COUNT: u64 = 200;
 const COST: u64 = 8 * MILLI;
 /// How many commands a node reads in one turn. Their forward takes more than one packet.
@@ -172,15 +174,23 @@ fn s39_a_copy_from_a_silent_member_does_not_keep_the_commands_of_a_client_that_h
     assert!(client.applied().len() < 100, "{:?}", client.applied());
 }
 
+fn seeds() -> impl Iterator<Item = u64> {
+    (crate::base()..).take(crate::number("RAFTIFY_SIM_SEEDS").unwrap_or(20.0) as usize)
+}
+
+/// Returns a function that draws a number below its argument.
+fn draws(seed: u64) -> impl FnMut(u64) -> u64 {
+    let mut drawn = 0;
+    move |count| {
+        drawn += 1;
+        mix(mix(seed, drawn), 1) % count
+    }
+}
+
 #[test]
 fn s39_a_session_keeps_its_order_whenever_the_leader_hears_of_its_connections() {
-    let seeds = crate::number("RAFTIFY_SIM_SEEDS").unwrap_or(20.0) as u64;
-    for seed in (crate::base()..).take(seeds as usize) {
-        let mut draws = 0;
-        let mut draw = |count: u64| {
-            draws += 1;
-            mix(mix(seed, draws), 1) % count
-        };
+    for seed in seeds() {
+        let mut draw = draws(seed);
         let mut client = Client::new(seed);
         let mut current = client.connect(1 + draw(3));
         // The client has given these up, and their nodes have yet to notice.
@@ -214,5 +224,111 @@ fn s39_a_session_keeps_its_order_whenever_the_leader_hears_of_its_connections() 
         client.world.run_for(5 * SECOND);
         assert!(client.applied().into_iter().eq(1..=applied.len() as u64), "{seed}: {:?}", client.applied());
         finish(&mut client.world);
+    }
+}
+
+/// A follower whose application makes concurrent calls in the node's own session.
+struct Member {
+    world: World,
+    commands: Vec<u64>,
+}
+
+impl Member {
+    fn new(seed: u64) -> Self {
+        let mut member = Member { world: started(seed), commands: Vec::new() };
+        member.call(1);
+        member.world.run_for(SECOND);
+        member
+    }
+
+    fn call(&mut self, count: u64) {
+        for _ in 0..count {
+            let (_, command) = self.world.propose_in_own_session(FOLLOWER, None).unwrap();
+            self.world.clients.costs.insert(command, COST);
+            self.commands.push(command);
+        }
+        self.world.run_for(MILLI);
+    }
+
+    /// Ends the stream to the leader while `queued` calls are in its send queue. The transport hands those back only
+    /// after `later` more calls.
+    fn lose_stream(&mut self, queued: u64, later: u64) {
+        let (at, link) = (self.world.place(FOLLOWER).unwrap(), (FOLLOWER, LEADER));
+        self.world.network.stuck_forwards.insert(link, Vec::new());
+        self.call(queued);
+        self.world.hang_up(at, LEADER);
+        self.call(later);
+
+        for number in self.world.network.stuck_forwards.remove(&link).unwrap() {
+            self.world.life(at).unwrap().core.forward_not_sent(number);
+        }
+        self.world.wake(at);
+    }
+
+    fn reconnect(&mut self) {
+        self.world.redial(self.world.place(FOLLOWER).unwrap());
+    }
+
+    fn assert_completes_in_order(mut self, case: impl std::fmt::Debug) {
+        self.world.run_for(10 * SECOND);
+        let position = |command: &u64| self.commands.iter().position(|own| own == command);
+        let applied: Vec<usize> = applied(&self.world, FOLLOWER).iter().filter_map(position).collect();
+        assert!(applied.iter().copied().eq(0..self.commands.len()), "{case:?}: {applied:?}");
+
+        self.world.network.cut.clear();
+        self.reconnect();
+        finish(&mut self.world);
+    }
+}
+
+#[test]
+fn s39_a_call_of_a_member_does_not_pass_one_that_never_left() {
+    // The stream returns before the next tick, or after it.
+    for outage in [0, 300 * MILLI] {
+        let mut member = Member::new(1);
+        // An unanswered forward holds up new ones until the stream returns.
+        member.world.network.cut.insert((FOLLOWER, LEADER));
+        member.call(3);
+        member.lose_stream(3, 3);
+        member.world.network.cut.clear();
+        member.world.run_for(outage);
+        member.reconnect();
+        member.assert_completes_in_order(outage);
+    }
+}
+
+#[test]
+fn s39_a_call_of_a_member_does_not_pass_one_that_was_lost_with_the_leader() {
+    let mut member = Member::new(1);
+    member.world.cut_off(LEADER);
+    member.call(3);
+    member.lose_stream(0, 3);
+    member.assert_completes_in_order(());
+}
+
+#[test]
+fn s39_the_calls_of_a_member_keep_their_order_whenever_its_streams_end() {
+    for seed in seeds() {
+        let mut draw = draws(seed);
+        let mut member = Member::new(seed);
+        for _ in 0..30 {
+            match draw(8) {
+                0..=2 => member.call(1 + draw(20)),
+                3 => member.world.reset_stream(FOLLOWER, LEADER),
+                4 => member.world.reset_stream(LEADER, FOLLOWER),
+                5 => {
+                    member.lose_stream(draw(10), draw(10));
+                    member.world.run_for(draw(2) * draw(200) * MILLI);
+                    member.reconnect();
+                }
+                _ => member.world.run_for(draw(100) * MILLI),
+            }
+        }
+        if draw(3) == 0 {
+            member.world.cut_off(LEADER);
+            member.call(draw(10));
+            member.lose_stream(draw(10), draw(10));
+        }
+        member.assert_completes_in_order(seed);
     }
 }

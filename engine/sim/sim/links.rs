@@ -17,6 +17,8 @@ pub struct Network {
     pub(super) streams: u64,
     /// Links that drop large packets, each until this time.
     pub drops_large: BTreeMap<(u64, u64), u64>,
+    /// Links whose forwards never leave the send queue, with the numbers of those forwards.
+    pub stuck_forwards: BTreeMap<(u64, u64), Vec<u64>>,
     /// The nodes whose messages pass slowly.
     pub narrow: BTreeMap<u64, Narrow>,
     /// The number of snapshots that are still to be broken off.

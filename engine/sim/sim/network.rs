@@ -216,6 +216,10 @@ impl World {
             let last_arrival = stream.arrival[0];
             return self.send_report(at.0, place, number, last_arrival, body);
         }
+        if let (PeerMessage::Forward(forward), Some(queue)) = (&body, self.network.stuck_forwards.get_mut(&(at.0, to)))
+        {
+            return queue.push(forward.number);
+        }
         self.check_put_back(at.0, to, &body);
         if self.is_cut(at.0, to) || (self.profile.loss > 0.0 && self.draws.link(at.0, to).chance(self.profile.loss)) {
             return;

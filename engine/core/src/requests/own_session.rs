@@ -13,8 +13,8 @@
 //! - A sequence number belongs to exactly one command, and stays the same across retries.
 //! - The lowest open number never advances past a command that is still awaited. No number is assigned that
 //!   is [`SESSION_WINDOW`] or more above it.
-//! - Commands are first sent to a leader in submission order. After a leader change, later commands wait
-//!   until it is known which of the earlier ones are in the log.
+//! - Commands are first sent to a leader in submission order, and none is sent while an earlier one waits for a
+//!   retry. After a leader change, later commands wait until it is known which of the earlier ones are in the log.
 //! - An abandoned command is never applied after one that was issued later. Unlike a client, a member
 //!   need not hold commands back for this: it does not send the command again, and a leader takes a
 //!   forward only in the term it was sent for, and never after a later forward.
@@ -39,7 +39,7 @@ pub(crate) struct OwnSession {
     pub(super) open: VecDeque<bool>,
     /// The requests to hand to a leader, oldest first.
     pub(super) waiting: VecDeque<u64>,
-    /// Requests to retry. They return to their original positions in `waiting`.
+    /// Requests to retry, and those taken back from `unsent`. They return to their original positions in `waiting`.
     pub(super) again: Vec<u64>,
     /// Whether sending is paused until the next tick, because the last attempt was rejected.
     pub(super) paused: bool,

@@ -18,6 +18,10 @@ fn is_unsettled(pending: &Pending, term: u64) -> bool {
     }
 }
 
+fn needs_number(pending: &Pending) -> bool {
+    matches!(&pending.operation, Operation::InOwnSession(command) if command.name.is_none())
+}
+
 impl Requests {
     /// Records that the leader did not log this request's current attempt, so no snapshot includes it.
     pub(crate) fn not_logged(&mut self, request: u64) {
@@ -55,13 +59,19 @@ impl Requests {
         pipeline: &ApplyPipeline,
     ) -> bool {
         self.settle_session_commands(consensus, pipeline);
+        if !self.own.again.is_empty() || self.own.unsettled.is_some() {
+            self.recall_unsent_session_commands();
+        }
+
         let Requests { own, pending, unsent, .. } = self;
         if own.paused || own.unsettled.is_some() {
             return false;
         }
         if !own.again.is_empty() {
             own.waiting.extend(own.again.drain(..));
-            own.waiting.make_contiguous().sort_unstable();
+            // A command that has lost its number may have to wait for the window, which only numbered ones can free.
+            let order = |request: &u64| (pending.get(*request).is_some_and(needs_number), *request);
+            own.waiting.make_contiguous().sort_by_key(order);
         }
         let before = unsent.len();
         let mut too_late = Vec::new();
@@ -92,6 +102,19 @@ impl Requests {
             self.end(request, Err(late_for_window()));
         }
         self.unsent.len() > before
+    }
+
+    /// Takes back the commands that are queued for sending, so that they cannot pass an earlier one that is retried
+    /// (S39, admission).
+    fn recall_unsent_session_commands(&mut self) {
+        let Requests { own, pending, unsent, .. } = self;
+        unsent.retain(|request| {
+            let is_own = pending.get(*request).is_some_and(|it| matches!(it.operation, Operation::InOwnSession(_)));
+            if is_own {
+                own.again.push(*request);
+            }
+            !is_own
+        });
     }
 
     /// Retries the commands that were sent to an earlier leader but never reached the log. Once an entry from
