@@ -2,9 +2,9 @@
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import datetime
-from typing import Annotated
+from typing import Annotated, Literal
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -275,6 +275,48 @@ async def test_an_older_release_indexes_values_that_it_cannot_read():
     by_state = pair.state.jobs.by("state")
     assert list(by_state.scan_keys()) == [2, 1, 0]
     assert list(by_state.scan(prefix=("open",))) == [(0, old.Job("job"))]
+
+
+def shop_with(row, *indexes):
+    class Shop(Datastore):
+        rows: Annotated[(Table[int, row], *indexes)] if indexes else Table[int, row]
+
+        @command
+        def put(self, key: int, value: row) -> None:
+            self.rows[key] = value
+
+        @command
+        def remove(self, key: int) -> None:
+            del self.rows[key]
+
+    return Shop
+
+
+Limit = make_dataclass("Limit", [("size", int)])
+WiderLimit = make_dataclass("Limit", [("size", int | Literal["max"])])
+
+
+@pytest.mark.parametrize(
+    ("wider", "unknown"), [(WiderLimit, WiderLimit("max")), (Limit | Literal["gone"], "gone")], ids=["field", "row"]
+)
+async def test_a_node_keeps_applying_if_a_newer_release_adds_a_literal_to_an_indexed_type(wider, unknown):
+    old, new = shop_with(Limit, Unique("size")), shop_with(wider)
+    pair = Pair(old)
+    pair.call(old.put, 1, Limit(5))
+    running = pair.follower
+    await pair.restart(new)
+    pair.follower = running
+
+    pair.call(new.put, 2, unknown)
+    error = r"cannot index Shop\.rows\[2\]: it has a value that this release's type lacks"
+    with pytest.raises(ValueError, match=error):
+        pair.state.rows.by("size").get(5)
+
+    await pair.restart(old)
+    with pytest.raises(ValueError, match=error):
+        pair.state.rows.by("size").get(5)
+    pair.call(old.remove, 2)
+    assert pair.state.rows.by("size").get(5) == Limit(5)
 
 
 async def test_a_row_that_is_stored_for_a_lookup_keeps_its_unknown_fields():

@@ -17,9 +17,9 @@ from ...table.index_markers import Index, Unique, quoted, reject_misplaced_index
 from ...table.typed import Table
 from ..schema import RECORD, Member, flattened, members_of, type_text
 from .entries import IndexDefinition, TableIndexes, attach_indexes, indexes_of
-from .row_reader import RowReader, field_type
+from .row_reader import RowReader
 from .unique import check_transaction
-from .values import value_codec
+from .values import ValueCodec, value_codec
 from .view import TableIndexView
 
 _SUPPORTED_TYPES: Final = (
@@ -47,14 +47,15 @@ class DeclaredIndexes:
 
         #: The name under which each indexed field is stored.
         self._stored_names: dict[str, str] = {}
+        self._codecs: dict[str, ValueCodec] = {}
         for number, marker in enumerate(markers):
             if any(marker.fields == other.fields for other in markers[:number]):
                 raise TypeError(
                     f"{where} has two indexes on {quoted(marker.fields)}; remove one. Unique is an index too"
                 )
             for name in marker.fields:
-                self._stored_names[name] = _stored_name(f"{where}: {marker!r}", records, name)
-                _check_type(f"{where}: {marker!r}", name, field_type(members, self._stored_names[name]))
+                stored_name = self._stored_names[name] = _stored_name(f"{where}: {marker!r}", records, name)
+                self._codecs[name] = _codec_for(f"{where}: {marker!r}", name, _field_type(members, stored_name))
 
         self._definitions = self._definitions_for(members)
         self._has_unique = any(isinstance(marker, Unique) for marker in markers)
@@ -62,7 +63,8 @@ class DeclaredIndexes:
     def _definitions_for(self, row: list[Member]) -> list[IndexDefinition]:
         definitions = []
         for marker in self.markers:
-            reader = RowReader(row, [self._stored_names[name] for name in marker.fields])
+            names = [self._stored_names[name] for name in marker.fields]
+            reader = RowReader(row, names, [self._codecs[name] for name in marker.fields])
             definitions.append(IndexDefinition(marker.fields, isinstance(marker, Unique), reader))
         return definitions
 
@@ -119,9 +121,14 @@ def _stored_name(where: str, records: list[Any], name: str) -> str:
     return stored.pop()
 
 
-def _check_type(where: str, name: str, members: list[Member]) -> None:
+def _field_type(records: list[Member], name: str) -> list[Member]:
+    """Returns the types that a field has in any of the records."""
+    return [member for record in records for field in record.fields if field.name == name for member in field.type]
+
+
+def _codec_for(where: str, name: str, members: list[Member]) -> ValueCodec:
     try:
-        value_codec(members)
+        return value_codec(members)
     except TypeError:
         raise TypeError(
             f"{where} names {name}, which is {type_text(members)}; an indexed field must be {_SUPPORTED_TYPES}"

@@ -7,12 +7,14 @@ from itertools import islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from ...codec.zones import MissingZone
 from ...table.byte_table import ByteTable, inline_size
 from .row_reader import ROW_ERRORS, RowReader
 
 _ROWS_PER_STEP: Final = 64
 #: The list keeps the old rows in memory.
 _MAX_LISTED_WRITES: Final = 4096
+_UNKNOWN_VALUE: Final = "it has a value that this release's type lacks"
 
 _size_of: Final = attrgetter("size")
 _duplicates_of: Final = attrgetter("duplicates")
@@ -78,7 +80,7 @@ class IndexEntries:
         try:
             value, has_none = reader.read(new)
         except ROW_ERRORS as error:
-            self.failures[key] = str(error)
+            self.failures[key] = str(error) if isinstance(error, MissingZone) else _UNKNOWN_VALUE
             return
         is_duplicate = is_unique and not has_none and self.entries.find_prefix(value) is not None
         if self.entries.put(value + key, b"%d" % len(key)) is None:

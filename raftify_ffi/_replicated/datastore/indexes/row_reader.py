@@ -10,30 +10,30 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
-from ..schema import NONE, Field, Member
-from .values import ENCODED_NONE, value_codec
+from ..schema import RECORD, Field, Member
+from .values import ENCODED_NONE, ValueCodec
 
-#: What reading a row raises if it does not have its recorded type, or if this machine lacks its time zone.
+#: What reading a row raises if this release lacks one of its values, or this machine its time zone.
 ROW_ERRORS: Final = (TypeError, ValueError, AttributeError, ArithmeticError, msgspec.MsgspecError)
 
 
 class RowReader:
-    """`row` is the type of the rows, whose records must all have fields with these stored names.
+    """`row` is the stored type of the rows, whose records must all have fields with these stored names.
 
-    Raises `TypeError` if one of those cannot be indexed.
+    The codecs are those of this release's types, because another release may widen a field to one that has no order.
     """
 
-    def __init__(self, row: list[Member], names: Sequence[str]) -> None:
-        records = [member for member in row if member.kind != NONE]
-        self.codecs = [value_codec(field_type(records, name)) for name in names]
+    def __init__(self, row: list[Member], names: Sequence[str], codecs: Sequence[ValueCodec]) -> None:
+        records = [member for member in row if member.kind == RECORD]
+        self.codecs = codecs
         self._encoders = [(_attribute(number), codec.encode_stored) for number, codec in enumerate(self.codecs)]
 
         structs = [_struct_for(record, names) for record in records]
         self._decode = msgpack.Decoder(functools.reduce(operator.or_, structs) | None).decode
         self._get_values = operator.attrgetter(*map(_attribute, range(len(names))))
 
-        #: Readers for which this is equal give each row the same bytes.
-        self.signature = [codec.name for codec in self.codecs], [_places_in(record, names) for record in records]
+        #: Readers of one index for which this is equal give each row the same bytes.
+        self.signature = [_places_in(record, names) for record in records]
 
     def read(self, row: bytes) -> tuple[bytes, bool]:
         """Returns the encoded values, and whether any is None. A missing one is its recorded default."""
@@ -53,11 +53,6 @@ class RowReader:
             return bool(self._get_values(self._decode(row)) == self._get_values(self._decode(other)))
         except ROW_ERRORS:
             return False
-
-
-def field_type(records: list[Member], name: str) -> list[Member]:
-    """Returns the types that a field has in any of the records."""
-    return [member for record in records for field in record.fields if field.name == name for member in field.type]
 
 
 def _attribute(number: int) -> str:

@@ -50,8 +50,6 @@ class ValueCodec(NamedTuple):
     encode_stored: Callable[[Any], bytes]
     #: Takes None, `UNSET` or a value of the application. Raises `TypeError` for one of another type.
     encode: Callable[[Any], bytes]
-    #: Codecs with the same name give a value the same bytes.
-    name: str
 
 
 def value_codec(members: list[Member]) -> ValueCodec:
@@ -81,7 +79,7 @@ def _codec(
             raise TypeError(f"expected {name}, got {type(value).__name__}")
         return encode_value(to_stored(value))
 
-    return ValueCodec(encode_value, encode, name)
+    return ValueCodec(encode_value, encode)
 
 
 def _tuple_codec(items: list[ValueCodec]) -> ValueCodec:
@@ -96,7 +94,7 @@ def _tuple_codec(items: list[ValueCodec]) -> ValueCodec:
             raise TypeError(f"expected a tuple of {len(items)} items")
         return _ORDINARY + b"".join([codec.encode(one) for codec, one in zip(items, values)])
 
-    return ValueCodec(encode_stored, encode, f"tuple[{', '.join(codec.name for codec in items)}]")
+    return ValueCodec(encode_stored, encode)
 
 
 # ---- numbers ---------------------------------------------------------------------------------------------------------
