@@ -60,8 +60,9 @@ class _Writer:
         self._suffix = f"V{interface.version}"
         self._old = {one.name: one for one in recorded.fields}
         self._new = {one.name: one for one in own_schema(interface.cls).schema.fields}
+        self._retired = interface.cls.__raftify_retired__
         #: The old field that each new one gets its value from.
-        self._sources = _sources(self._old, self._new)
+        self._sources = _sources([name for name in self._old if name not in self._retired], self._new)
         self._declarations = declarations_of(interface)
 
         self._imports = {"from raftify_ffi import Datastore, Table"}
@@ -86,6 +87,11 @@ class _Writer:
     def _own_type(self, name: str) -> seen.Type:
         """A table is described as a dict."""
         return self._interface.layout.fields[name].info
+
+    def _record_sources(self, old: Member, own: Any) -> dict[str, str | None]:
+        own_fields = _fields_of(own)
+        prefix = f"{class_of(own).__name__}." if own_fields else ""
+        return _sources([one.name for one in old.fields if prefix + one.name not in self._retired], own_fields)
 
     def _is_unchanged(self, name: str) -> bool:
         return name in self._old and name in self._new and covers(self._old[name].type, self._new[name].type)
@@ -122,7 +128,7 @@ class _Writer:
 
     def _old_record(self, record: Member, own: Any) -> str:
         own_fields = _fields_of(own)
-        targets = {source: name for name, source in _sources([one.name for one in record.fields], own_fields).items()}
+        targets = {source: name for name, source in self._record_sources(record, own).items()}
         lines = []
         for field in record.fields:
             text = self._old_type(field.type, own_fields[targets[field.name]].type if field.name in targets else None)
@@ -187,10 +193,14 @@ class _Writer:
 
     def _assignment(self, field: Field) -> list[str]:
         target, source = f"self.{field.name}", self._sources.get(field.name)
-        if self._is_unchanged(field.name) or (source is None and field.default is not None):
+        if self._is_unchanged(field.name):
+            return []
+        if field.name not in self._sources and field.is_table:
+            return [f"{target} = Table()"]
+        if field.name not in self._sources and field.default is not None:
             return []
         if source is None:
-            return [f"{target} = {'Table()' if field.is_table else PLACEHOLDER}"]
+            return [f"{target} = {PLACEHOLDER}"]
 
         old, own = self._old[source], self._own_type(field.name)
         if covers(old.type, field.type):
@@ -237,14 +247,14 @@ class _Writer:
         if any(field.is_optional for field in old.fields):
             return PLACEHOLDER
         old_fields, own_fields = {one.name: one for one in old.fields}, _fields_of(own)
-        sources = _sources(old_fields, own_fields)
+        sources = self._record_sources(old, own)
 
         arguments = []
         for name, field in own_fields.items():
-            if name in sources:
-                source = old_fields[sources[name]]
+            if (source_name := sources.get(name)) is not None:
+                source = old_fields[source_name]
                 arguments.append(f"{field.name}={self._converted(f'{value}.{source.name}', source.type, field.type)}")
-            elif field.required:
+            elif field.required or name in sources:
                 arguments.append(f"{field.name}={PLACEHOLDER}")
 
         model_fields = class_of(own).model_fields.values() if isinstance(own, ModelType) else ()
@@ -267,12 +277,17 @@ def _converted_value(value: str, old: Member, new: Member, own: Any) -> str:
 
 
 def _sources(old: Collection[Any], new: Collection[Any]) -> dict[Any, Any]:
-    """Returns the old name of each new one. It assumes a rename only if there is a single candidate."""
-    sources = {name: name for name in new if name in old}
+    """Returns the old name of each new one that may have one. It is None if there are several candidates.
+
+    A default must not stand in for such a value, because the migration would then drop the data without an error.
+    """
+    sources: dict[Any, Any] = {name: name for name in new if name in old}
     added = [name for name in new if name not in old]
     missing = [name for name in old if name not in new]
     if len(added) == len(missing) == 1:
         sources[added[0]] = missing[0]
+    elif missing:
+        sources |= dict.fromkeys(added)
     return sources
 
 

@@ -103,6 +103,32 @@ EDITS = {
         "desk.users['a'] == User('ann', 'free')",
         desk("@dataclass\nclass User:\n    nick: str = ''\n    plan: str = 'free'", USERS),
     ),
+    "a rename beside retired fields": (
+        desk(
+            "@dataclass\nclass User:\n    nick: str = ''\n    pin: str = ''",
+            [*USERS, "count: int = 0", "old: int = 0"],
+            "self.users['a'] = User('ann', '1234'); self.count = 4",
+        ),
+        desk(
+            "@dataclass\nclass User:\n    name: str = ''",
+            [*USERS, "total: int = 0"],
+            keywords=", retired=['User.pin', 'old']",
+        ),
+        "(desk.users['a'], desk.total) == (User('ann'), 4)",
+    ),
+    "a retired field, which no addition inherits": (
+        desk(
+            "@dataclass\nclass User:\n    age: int\n    pin: str = ''",
+            [*USERS, "keys: Table[int, str]"],
+            "self.users['a'] = User(3, '1234'); self.keys[1] = 'secret'",
+        ),
+        desk(
+            "@dataclass\nclass User:\n    age: float\n    bio: str = ''",
+            [*USERS, "posts: Table[int, str]"],
+            keywords=", retired=['User.pin', 'keys']",
+        ),
+        "(desk.users['a'], len(desk.posts)) == (User(3.0, ''), 0)",
+    ),
     "a removed field without a default": (
         desk("@dataclass\nclass User:\n    id: int\n    nick: str", USERS, "self.users['a'] = User(1, 'ann')"),
         desk("@dataclass\nclass User:\n    id: int", USERS),
@@ -158,3 +184,27 @@ async def test_a_value_that_cannot_be_derived_is_left_to_the_developer():
     _, message = await refusal(desk("", ["when: int = 0"]), desk("", ["when: date = date.min"]))
     assert "self.when = ...\n" in message
     assert "supply any value that is `...`" in message
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (
+            desk("", ["a: Table[int, int]", "b: Table[int, int]"], "self.a[1] = 2"),
+            desk("", ["c: Table[int, int]", "d: Table[int, int]"]),
+        ),
+        (desk("", ["a: int = 0"], "self.a = 2"), desk("", ["c: int = 0", "d: int = 0"])),
+        (
+            desk("@dataclass\nclass User:\n    a: int = 0\n    b: int = 0", USERS, "self.users['a'] = User(1, 2)"),
+            desk("@dataclass\nclass User:\n    c: int = 0\n    d: int = 0", USERS),
+        ),
+    ],
+    ids=["tables", "fields of the class", "fields of a record"],
+)
+async def test_a_migration_with_several_possible_renames_fails_until_they_are_decided(old, new):
+    pair, message = await refusal(old, new)
+    await pair.restart(load(with_printed_migration(new, message)).Desk)
+
+    with pytest.raises(TypeError, match="ellipsis"):
+        await pair.upgrade(2)
+    assert pair.leader.interface.version == 1
