@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -11,7 +10,7 @@ import msgspec
 from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._errors import WrongDirectory
-from .._replicated.api.nodes import DatastoreMachine, as_recorded, merge, short_advice, stored_schemas
+from .._replicated.api.nodes import DatastoreMachine, as_recorded, merge, short_advice, stored_schema
 from ._describe import Described
 
 _MAX_LISTED_ROWS: Final = 5
@@ -76,8 +75,8 @@ def _unsupported_text(active: int, newest: int) -> str:
 def check_directory(machine: DatastoreMachine, recording: Recording) -> Deployment | None:
     """Returns a result only if a node would be refused before its replay."""
     try:
-        if (schemas := stored_schemas(recording)) is not None:
-            machine.check_stored(schemas, commit_index=sys.maxsize)
+        if (stored := stored_schema(recording)) is not None:
+            machine.check_stored(stored)
     except WrongDirectory as error:
         return Deployment(problems=[str(error)])
     return None

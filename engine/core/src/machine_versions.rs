@@ -102,7 +102,8 @@ fn why_unknown(local: &Local, version: &MachineVersion) -> String {
     format!(
         "this node must apply commands of version {number} of the state machine, but this application \
          supports version {here}; run one that also supports version {number} (for a Python class, mark \
-         what the new version adds with `Since`, or keep the old class and name it with `before=`)"
+         what the new version adds with `Since`, or keep the old class and name it with `before=`; a \
+         `Datastore` needs a new `version=` only for a migration, so otherwise keep version {number})"
     )
 }
 

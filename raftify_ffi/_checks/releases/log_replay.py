@@ -10,7 +10,7 @@ from ..._apply.offline import apply_command, restore_snapshot
 from ..._bridge.recording import Activation, Recording
 from ..._model.store import Applied, placed
 from ..._model.store_interface import Store
-from ..._replicated.machine.host import MachineHost
+from ..._replicated.machine.host import LoggedActivation, MachineHost
 from ..._replicated.machine.machine import Machine
 from ..._replicated.machine.mistake_checks import MistakeChecks
 
@@ -40,8 +40,9 @@ class _RecordedHost(MachineHost):
         self._recording = recording
         self.mistake_checks = mistake_checks
 
-    async def activated_hash(self, index: int) -> str:
-        return next((change.hash for change in self._recording.changes if change.index == index), "")
+    async def activation_of(self, version: int, index: int) -> LoggedActivation:
+        hashes = (change.hash for change in self._recording.changes if change.index == index)
+        return LoggedActivation(index, next(hashes, ""))
 
 
 class LogReplay:

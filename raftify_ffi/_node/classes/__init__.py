@@ -2,7 +2,7 @@
 
 - `class_driver.py`: creates the next two for a node.
 - `class_services.py`: the steps of a start and a stop. `class_caller.py` and `query_batches.py`: typed calls.
-- `datastore_services.py`: adds the check of a datastore's schema to those steps.
+- `datastore_services.py`: adds the check of a datastore's schema to those steps. `schema_file.py`: its last schema.
 - `class_host.py`: what the machine uses of its node. `final_snapshot.py`: the snapshot of a graceful stop.
 - `maintenance.py`: the background work, which includes `initial_state.py`, `size_monitor.py` and `eviction.py`.
 - `alarm_clock.py`, `leader_contact.py` and `unreported_time.py`: the time for alarms.

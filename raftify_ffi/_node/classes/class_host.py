@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from ..._apply.faults import LocalFault
@@ -12,10 +13,11 @@ from ..._checks.mistakes.findings import Finding
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node import NativeNode
-from ..._replicated.api.nodes import Machine, MachineHost
+from ..._replicated.api.nodes import LoggedActivation, Machine, MachineHost, StoredSchema
 from ..running import RunningNode
 from ..store_reports import StoreReports
 from .release_checks import ReleaseChecks
+from .schema_file import save_schema
 
 _STATUS_POLL_INTERVAL_S: Final = 0.01
 
@@ -51,14 +53,16 @@ class ClassHost(MachineHost):
         format = self._node.status().format
         return 1 if format is None else format.active
 
-    async def activated_hash(self, index: int) -> str:
+    async def activation_of(self, version: int, index: int) -> LoggedActivation:
         """Waits for the status, which may lag behind the store's request."""
         try:
-            while (versions := self._native.status().versions).since_index < index:  # noqa: ASYNC110
+            while (versions := self._native.status().versions).in_force < version:  # noqa: ASYNC110
                 await asyncio.sleep(_STATUS_POLL_INTERVAL_S)
         except RaftError as error:  # this must not count as a failed activation
             raise LocalFault(f"cannot read the activation at index {index}: {error}") from error
-        return versions.hashes.get(index, "")
+
+        since = max((one for one in versions.hashes if one <= index), default=index)
+        return LoggedActivation(since, versions.hashes.get(since, ""))
 
     def _report_finding(self, finding: Finding) -> None:
         self._node.log.warning("%s", finding.text)
@@ -71,6 +75,11 @@ class ClassHost(MachineHost):
     def report_command_error(self, error: BaseException) -> None:
         if self._node.applier is not None:
             self._node.applier.tracebacks.report("a command", error, "Its changes were undone")
+
+    def save_schema(self, stored: StoredSchema) -> None:
+        if self._node.directory is not None:
+            with suppress(OSError):  # the next start then checks its release only when it has caught up
+                save_schema(Path(self._node.directory), stored)
 
     def report_schema_conflict(self, text: str) -> None:
         self._reports.set_notice("schema", text, is_alarm=True)

@@ -6,10 +6,10 @@ from ..datastore.digests import stored_values
 from ..datastore.machine import DatastoreMachine, new_machine
 from ..datastore.merging import as_recorded, merge
 from ..datastore.schema import OwnSchema, own_schema
-from ..datastore.stored_schemas import stored_schemas
+from ..datastore.stored_schemas import StoredSchema, stored_schema
 from ..machine.checkpoints import ReplayChecks
 from ..machine.code_checks import CodeChecks
-from ..machine.host import MachineHost
+from ..machine.host import LoggedActivation, MachineHost
 from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine
 from ..machine.queries import answer_local_query
@@ -22,12 +22,14 @@ __all__ = [
     "Change",
     "CodeChecks",
     "DatastoreMachine",
+    "LoggedActivation",
     "Machine",
     "MachineHost",
     "MigrationNeeded",
     "OwnSchema",
     "Rejection",
     "ReplayChecks",
+    "StoredSchema",
     "answer_local_query",
     "as_recorded",
     "inactive_fields",
@@ -36,6 +38,6 @@ __all__ = [
     "new_machine",
     "own_schema",
     "short_advice",
-    "stored_schemas",
+    "stored_schema",
     "stored_values",
 ]

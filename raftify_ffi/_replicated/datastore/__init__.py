@@ -8,7 +8,7 @@
 - `entries.py`: the format of a log entry. `display.py`: its summary.
 - `contents.py`: the stored state, to which every node applies the entries.
 - `schema.py`: the types that the state records. `snapshots.py` and `digests.py`: writing, reading and hashing the state.
-  `stored_schemas.py`: finds the schemas in a node's directory.
+  `stored_schemas.py`: finds the last schema in a node's directory.
 - `merging.py`: compares a release with the schema. `compatibility.py`: what the release may do as a result. `retired.py`:
   the keyword `retired=`. `advice.py` and `migration_source.py`: the errors.
 - `stored_type.py`: converts a row between the schema and a release's types. `unknown_fields.py`: decides what happens to

@@ -30,6 +30,7 @@ from ..machine.machine import Machine
 from ..machine.next_state import stays_active
 from ..machine.slices import Slices
 from ..snapshot.chunks import ROW
+from ..snapshot.rows import DATASTORE_KEY
 from ..versions.history import Versions
 from .advice import possible_rename_text
 from .batch import BatchRun, has_alarm_handler
@@ -43,7 +44,7 @@ from .merging import Edit, as_recorded
 from .migration import migrated_contents
 from .schema import encode_schema, own_schema
 from .snapshots import ContentsReader, capture, head_if_any, paced, peek_head
-from .stored_schemas import StoredSchemas
+from .stored_schemas import StoredSchema
 from .versions import datastore_facts, datastore_for, hash_of
 
 #: The keys of `Versions.head` that a datastore keeps. The others describe markers.
@@ -95,25 +96,37 @@ class DatastoreMachine(Machine, Prepare):
         """Postpones the check of this release until `finish_start`, because the log may extend the schema."""
         self.is_starting, self._checks_next_state = True, checks_snapshot
 
-    def check_stored(self, stored: StoredSchemas, commit_index: int) -> None:
-        """Raises `WrongDirectory` if this release fits no schema with which the log may end."""
+    def check_stored(self, stored: StoredSchema) -> None:
+        """Raises `WrongDirectory` if this release must not start on such a state."""
+        is_datastore = stored.schema is not None
+        head = {
+            "class": stored.name,
+            "version": stored.version,
+            "format": DATASTORE_FORMAT,
+            DATASTORE_KEY: is_datastore,
+        }
         with suppress(FormatTooNew):  # the engine holds such a node back
-            if (interface := datastore_for(self.declared, stored.head)) is None:
-                return
-
-            committed = max((index for index in stored.by_index if index <= commit_index), default=0)
-            possible = [schema for index, schema in stored.by_index.items() if index >= committed]
-            found = [Compatibility(self.declared, interface.version, schema) for schema in possible]
-            if found and all(one.prevents_start for one in found):
-                found[-1].check_start()
+            interface = datastore_for(self.declared, head)
+            if interface is not None and stored.schema is not None:
+                Compatibility(self.declared, interface.version, stored.schema).check_start()
 
     def finish_start(self) -> None:
         """Called when the state has caught up. Raises `WrongDirectory` if this release must not run."""
         if not self.is_starting:
             return
         if self._binding is not None:
+            self._save_schema(self._binding, self.interface.version)
             self.compatibility.check_start()
         self.is_starting = self._checks_next_state = False
+        self._warn_of_obstacle()
+
+    def _warn_of_obstacle(self) -> None:
+        if not self.is_starting:  # an earlier schema may have obstacles that the last one lacks
+            super()._warn_of_obstacle()
+
+    def _save_schema(self, binding: Binding, version: int) -> None:
+        """Not called during a replay, which passes through earlier schemas."""
+        self.node_host.save_schema(StoredSchema(self.interface.name, version, binding.contents.schema))
 
     def blank_copy(self) -> Machine:
         copy = super().blank_copy()
@@ -208,6 +221,7 @@ class DatastoreMachine(Machine, Prepare):
         if self.is_starting:
             return
 
+        self._save_schema(binding, version)
         problem = found.problem()
         self.node_host.report_schema_conflict(problem)
         if problem:
@@ -277,8 +291,11 @@ class DatastoreMachine(Machine, Prepare):
     async def _check_activated_types(self, version: int, index: int) -> None:
         """A replay must build the rows to which the later entries refer."""
         new = self.declared[version]
-        logged = await self.node_host.activated_hash(index)
-        if logged and int(logged, 16) and logged != hash_of(self.declared, version):
+        logged = await self.node_host.activation_of(version, index)
+        if logged is None or logged.position != index:
+            return  # the fix for a failed migration may have other types
+
+        if logged.hash and int(logged.hash, 16) and logged.hash != hash_of(self.declared, version):
             raise WrongDirectory(
                 f"version {new.version} of {new.name} was activated with other types than this {new.cls.__name__} has, "
                 "and this node has no snapshot from after that; start it once with the release that was activated"

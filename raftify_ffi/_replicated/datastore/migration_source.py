@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 import sys
 import typing
 from collections.abc import Collection
 from typing import Any, Final
 
 from msgspec import inspect as seen
+from msgspec import msgpack
 
 from ..codec.records import class_of
 from ..codec.type_info import ModelType, bare
@@ -106,7 +108,7 @@ class _Writer:
         target = next((name for name, source in self._sources.items() if source == field.name), None)
         own = None if target is None else self._own_type(target)
         if not field.is_table:
-            return f"{field.name}: {self._old_type(field.type, own)}"
+            return _declaration(field.name, self._old_type(field.type, own), _default_text(field, own))
         return f"{field.name}: Table[{', '.join(self._old_items(field.type[0], own))}]"
 
     def _old_type(self, recorded: list[Member], own: seen.Type | None) -> str:
@@ -131,17 +133,22 @@ class _Writer:
         targets = {source: name for name, source in self._record_sources(record, own).items()}
         lines = []
         for field in record.fields:
-            text = self._old_type(field.type, own_fields[targets[field.name]].type if field.name in targets else None)
+            own_type = own_fields[targets[field.name]].type if field.name in targets else None
+            text = self._old_type(field.type, own_type)
             if field.is_optional:
                 self._imports.add(f"import {_TYPING}")
                 text = f"{_TYPING}.NotRequired[{text}]"
-            lines.append(f"{field.name}: {text}")
+
+            default = _default_text(field, own_type)
+            if default in ("list()", "dict()", "set()") and _is_dataclass(record):
+                default = f"dataclasses.field(default_factory={default.removesuffix('()')})"
+            lines.append((field.name, text, default))
 
         stem = class_of(own).__name__ if hasattr(own, "fields") else "Record"
         names = (f"{stem}{number if number > 1 else ''}{self._suffix}" for number in itertools.count(1))
         while True:
             name = next(names)
-            definition = _block(self._record_line(name, record), *(lines or ["pass"]))
+            definition = _block(self._record_line(name, record), *(_record_body(record, lines) or ["pass"]))
             if self._records.setdefault(name, definition) == definition:
                 return name
 
@@ -151,7 +158,7 @@ class _Writer:
             return f"class {name}(pydantic.BaseModel, frozen=True):"
         if any(field.is_optional for field in record.fields):
             return f"class {name}({_TYPING}.TypedDict):"
-        if record.tag is None and not record.is_array:
+        if _is_dataclass(record):
             self._imports.add("import dataclasses")
             return f"@dataclasses.dataclass(frozen=True)\nclass {name}:"
 
@@ -260,6 +267,47 @@ class _Writer:
         model_fields = class_of(own).model_fields.values() if isinstance(own, ModelType) else ()
         has_aliases = any(one.validation_alias for one in model_fields)
         return f"{_class_text(own.cls)}{'.model_construct' * has_aliases}({', '.join(arguments)})"
+
+
+def _is_dataclass(record: Member) -> bool:
+    """Whether the old record is written as one. That of a `TypedDict` has no defaults."""
+    return record.tag is None and not (record.is_array or record.is_model)
+
+
+def _declaration(name: str, annotation: str, default: str) -> str:
+    return f"{name}: {annotation} = {default}" if default else f"{name}: {annotation}"
+
+
+def _record_body(record: Member, fields: list[tuple[str, str, str]]) -> list[str]:
+    """Takes the arguments of `_declaration`. A field without a default must not follow one that has a default."""
+    if not record.is_array:
+        fields = sorted(fields, key=lambda field: bool(field[2]))
+    last_required = max((number for number, field in enumerate(fields) if not field[2]), default=-1)
+    return [
+        _declaration(name, annotation, default if number > last_required else "")
+        for number, (name, annotation, default) in enumerate(fields)
+    ]
+
+
+def _default_text(field: Field, own: seen.Type | None) -> str:
+    """Returns the recorded default if it is simple, or `""`. With it, the class also fits a backup from before the field."""
+    if field.default is None:
+        return ""
+    value = msgpack.decode(field.default)
+    if value is None:
+        return "None"
+
+    present = [member for member in field.type if member.kind != NONE]
+    kind = present[0].kind if len(present) == 1 else ""
+    if kind == VALUES:
+        target = _counterpart(field.type, own)
+        uses_enum = isinstance(target, seen.EnumType) and own is not None and covers(field.type, members_of(own))
+        return f"{_class_text(target.cls)}({_literal(value)})" if uses_enum else _literal(value)  # type: ignore[union-attr]
+    if kind in (*_COLLECTIONS, "dict"):
+        return "" if value else f"{_COLLECTIONS.get(kind, kind)}()"
+    if kind == "float":
+        return repr(value) if math.isfinite(value) else ""
+    return _literal(value) if kind == type(value).__name__ and kind in ("bool", "int", "str", "bytes") else ""
 
 
 def _converted_value(value: str, old: Member, new: Member, own: Any) -> str:

@@ -1,9 +1,10 @@
-"""Finds the schemas in a snapshot and its log, without loading the state."""
+"""Finds the last schema in a snapshot and its log, without loading the state."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+
+import msgspec
 
 from ..._bridge.recording import Recording
 from ..snapshot.rows import DATASTORE_KEY
@@ -12,14 +13,17 @@ from .schema import Schema, decode_schema
 from .snapshots import first_schema, head_if_any
 
 
-class StoredSchemas(NamedTuple):
-    #: The head of the state with which a replay begins.
-    head: dict[str, Any]
-    #: The schemas from there on, each with its index. Empty unless the state is a datastore's.
-    by_index: dict[int, Schema]
+class StoredSchema(msgspec.Struct):
+    """What decides whether a release may start on a state."""
+
+    #: The name of the class in the log.
+    name: str
+    version: int
+    #: None unless the state is a datastore's.
+    schema: Schema | None
 
 
-def stored_schemas(recording: Recording) -> StoredSchemas | None:
+def stored_schema(recording: Recording) -> StoredSchema | None:
     """Returns None if there is no state yet, or if the log has a migration. Blocks on disk I/O."""
     entries = recording.entries()
     start: Iterable[bytes] = recording.state() if recording.snapshot >= 0 else ()
@@ -33,10 +37,10 @@ def stored_schemas(recording: Recording) -> StoredSchemas | None:
     if any(change.index > index for change in recording.changes):
         return None
     if not head.get(DATASTORE_KEY):
-        return StoredSchemas(head, {})
+        return StoredSchema(head["class"], head["version"], None)
 
-    by_index = {index: first_schema(data, chunks)}
-    for data, applied in entries:
+    last = first_schema(data, chunks)
+    for data, _ in entries:
         if data.startswith(ENTRY_PREFIX) and (schema := decode_entry(data).schema) is not None:
-            by_index[applied.index] = decode_schema(schema)
-    return StoredSchemas(head, by_index)
+            last = decode_schema(schema)
+    return StoredSchema(head["class"], head["version"], last)

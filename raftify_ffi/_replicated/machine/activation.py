@@ -140,12 +140,12 @@ class Activation:
         undecided = undecided_handlers(machine.interface, new)
         if not undecided:
             return
-        activated_hash = await machine.node_host.activated_hash(index)
-        if activated_hash is None:
+        logged = await machine.node_host.activation_of(new.version, index)
+        if logged is None:
             return
 
         by_hash = undecorated_by_hash(new.with_private_handlers(frozenset()))
-        undecorated = by_hash.get(activated_hash, undecided)
+        undecorated = by_hash.get(logged.hash, undecided)
         machine.declared = interfaces_for_activation(machine.declared, machine.interface, undecorated)
         machine.interfaces = in_format(machine.declared, machine.interface.format)
 

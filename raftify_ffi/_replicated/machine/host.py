@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Any, NamedTuple
+
 from ..._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .checkpoints import ReplayChecks
 from .code_checks import CodeChecks
 from .mistake_checks import MistakeChecks
+
+
+class LoggedActivation(NamedTuple):
+    position: int
+    #: The hash of the version. It is empty if the entry has none.
+    hash: str
 
 
 class MachineHost:
@@ -24,10 +32,10 @@ class MachineHost:
         """Returns the cluster's library format, which may be newer than that of the last command. 1 if it is unknown."""
         return 1
 
-    async def activated_hash(self, index: int) -> str | None:
-        """Returns the hash of the version that the entry at this index activates.
+    async def activation_of(self, version: int, index: int) -> LoggedActivation | None:
+        """Returns the entry that made this version active. It precedes `index` if that repeats a failed activation.
 
-        It is empty if the entry has none, and None if the host has no log.
+        It is None if the host has no log.
         """
         return None
 
@@ -36,6 +44,9 @@ class MachineHost:
 
     def report_command_error(self, error: BaseException) -> None:
         """Called on the leader with the exception that has rejected a datastore's command."""
+
+    def save_schema(self, stored: Any) -> None:
+        """Called with a datastore's `StoredSchema` when the node has caught up, and whenever that changes."""
 
     def report_schema_conflict(self, text: str) -> None:
         """Called with the reason why this release cannot use a part of a datastore, or with `""` if it can use all."""

@@ -552,8 +552,11 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     def _finish_install(self) -> None:
         self.node_host.code_checks.record_restore()
-        if obstacle := self.facts.obstacles.get(self.interface.version + 1):
-            self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
+        self._warn_of_obstacle()
         for problem in self.bootstrap.problems:
             self.warn_once(problem, f"{problem}. A new cluster would be rejected for this")
         self.bootstrap.finish()
+
+    def _warn_of_obstacle(self) -> None:
+        if obstacle := self.facts.obstacles.get(self.interface.version + 1):
+            self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")

@@ -1,10 +1,13 @@
 """Nodes that start with another release of a datastore, or meet its schema while they run."""
 
 import asyncio
+import tempfile
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from raftify_ffi import Raft, RaftError, Refused, WrongDirectory, run
+from raftify_ffi import ApplyError, Raft, RaftError, Refused, WrongDirectory, run
 from raftify_ffi.testing import quick_config
 from support.harness import LoopCluster, free_addrs, one_node
 from support.polling import TIMEOUT, until
@@ -29,6 +32,7 @@ class Desk(Datastore):
         self.notes[1] = text
 """
 RENAMED = FIRST.replace("nick:", "name:")
+RAISED_VERSION = FIRST.replace("Desk(Datastore", "Desk(Datastore, version=2")
 
 
 def with_fields(*fields, source=FIRST):
@@ -108,6 +112,45 @@ async def test_a_refused_release_activates_no_version(tmp_path):
         await call(raft, "add", 2)
 
 
+def migration(upgrade, before=FIRST):
+    """Returns a release whose version 2 has the table `people`."""
+    new = "class Desk(Datastore, version=2, before=DeskV1):\n    people: Table[int, User]\n"
+    new += f"    def upgrade(self, old: DeskV1) -> None:\n        {upgrade}\n"
+    return before.replace("Desk(Datastore", "DeskV1(Datastore, name='Desk'") + new
+
+
+async def test_a_failed_migration_is_fixed_and_activated_again(tmp_path):
+    def node(source):
+        return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=TIMEOUT)
+
+    async with node(FIRST) as raft:
+        await call(raft, "add", 1)
+    async with node(migration("self.people = old.users; 1 / 0")) as raft:
+        with pytest.raises(ApplyError, match="ZeroDivisionError"):
+            await raft.set_version(2)
+
+    fixed = migration("self.people = old.users; self.count = 1").replace(
+        "    people:", "    count: int = 0\n    people:"
+    )
+    async with node(fixed) as raft:
+        await raft.set_version(2)
+        assert await raft.read(lambda desk: (list(desk.people), desk.count)) == ([1], 1)
+
+
+async def test_a_replay_reports_no_obstacle_that_only_an_earlier_schema_had(tmp_path, caplog):
+    def node(source):
+        return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=0)
+
+    for source in (FIRST, with_fields("count: int = 0")):
+        async with node(source) as raft:
+            await call(raft, "add", 1)
+
+    before = with_fields("count: int", "def __init__(self): self.count = 0")
+    async with node(migration("self.people = old.users", before)) as raft:
+        await raft.set_version(2)
+    assert "cannot be activated" not in caplog.text
+
+
 async def test_a_release_is_compared_with_the_last_schema_in_the_log(tmp_path):
     def node(*fields):
         return one_node(tmp_path, load(with_fields(*fields)).Desk(), shutdown_snapshot_timeout=0)
@@ -124,6 +167,40 @@ async def test_a_release_is_compared_with_the_last_schema_in_the_log(tmp_path):
             await raft.wait_for(ready=True, timeout=TIMEOUT)
     async with node("notes: Table[int, str]") as raft:  # against the snapshot alone, it would look like a rename
         assert await raft.read(lambda desk: dict(desk.notes)) == {1: "kept"}
+
+
+async def test_a_start_after_a_crash_checks_its_release_without_a_copy_of_the_data(tmp_path, monkeypatch):
+    def build(source):
+        return Raft.build(1, addr, load(source).Desk(), quick_config(tmp_path, shutdown_snapshot_timeout=0))
+
+    (addr,) = free_addrs(1)
+    async with build(FIRST) as raft:
+        await call(raft, "add", 1)
+
+    monkeypatch.setattr(tempfile, "TemporaryFile", Mock(side_effect=OSError("No space left on device")))
+    for source, problem in [(RENAMED, "adds name and lacks nick"), (RAISED_VERSION, "remove `version=`")]:
+        with pytest.raises(WrongDirectory, match=problem):
+            await build(source).run()
+
+
+@pytest.mark.parametrize(
+    "damage", [Path.unlink, lambda file: file.write_bytes(file.read_bytes().replace(b"id", b"ie"))]
+)
+async def test_a_node_does_not_depend_on_its_schema_file(tmp_path, damage):
+    def node(source):
+        return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=0)
+
+    async with node(FIRST) as raft:
+        await call(raft, "add", 1)
+
+    damage(tmp_path / "node-1" / "schema.bin")
+    with pytest.raises(RaftError, match="adds name and lacks nick"):
+        async with node(RENAMED) as raft:
+            await raft.wait_for(ready=True, timeout=TIMEOUT)
+
+    damage(tmp_path / "node-1" / "schema.bin")
+    async with node(FIRST) as raft:
+        assert await raft.read(users_of) == {1: (1, "ann")}
 
 
 async def test_a_node_is_refused_for_a_schema_that_it_meets_while_catching_up(tmp_path):

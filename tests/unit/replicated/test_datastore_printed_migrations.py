@@ -165,6 +165,32 @@ async def test_the_printed_migration_keeps_the_data(edit):
     await pair.assert_equal()
 
 
+@pytest.mark.parametrize(
+    "record", ["@dataclass\nclass User:", "class User(pydantic.BaseModel):", "class User(NamedTuple):"]
+)
+async def test_the_printed_migration_also_fits_a_state_from_before_some_additions(record):
+    first = COLOR.format(1, 2) + f"{record}\n    nick: str\n"
+    empty = "field(default_factory=list)" if "dataclass" in record else "[]"
+    added = [
+        "age: int | None = None",
+        "color: Color = Color.BLUE",
+        "plan: Literal['a', 'b'] = 'b'",
+        "rate: float = 0.5",
+    ]
+    second = first + "".join(f"    {line}\n" for line in [*added, f"tags: list[str] = {empty}"])
+    fields = [*USERS, "is_open: bool = True", "ids: frozenset[int] = frozenset()"]
+    old = desk(first, USERS, "self.users['a'] = User(nick='ann')")
+    new = desk(second.replace("nick", "name"), fields)
+    _, message = await refusal(old, new, [desk(second, fields)])
+
+    old_desk, module = load(old).Desk, load(with_printed_migration(new, message))
+    backup = Pair(old_desk)
+    backup.call(old_desk.fill)
+    await backup.restart(module.Desk)
+    await backup.upgrade(2)
+    assert (backup.state.users["a"], backup.state.is_open) == (module.User(name="ann"), True)
+
+
 async def test_retiring_is_offered_second_and_works_too():
     old, new, _ = EDITS["a renamed field"]
     pair, message = await refusal(old, new)

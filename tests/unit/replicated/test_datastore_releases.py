@@ -13,6 +13,7 @@ from raftify_ffi import ApplyError, Datastore, Replicated, Since, Table, Timed, 
 from raftify_ffi._bridge.stored_version import StoredVersion, _announced
 from raftify_ffi._replicated.datastore.entries import ENTRY_PREFIX
 from raftify_ffi._replicated.datastore.machine import new_machine
+from raftify_ffi._replicated.machine.host import LoggedActivation
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair
 
@@ -294,11 +295,11 @@ async def test_a_migration_is_not_replayed_with_other_types():
     class Shop(Datastore, version=3, before=ShopV2):
         count: int = 0
 
-    async def activated_hash(index):
-        return dict(new_machine(ShopV3()).facts.supported_versions)[3]
+    async def activation_of(version, index):
+        return LoggedActivation(index, dict(new_machine(ShopV3()).facts.supported_versions)[version])
 
     pair = await pending_conversion(Shop)
-    pair.leader.node_host.activated_hash = activated_hash
+    pair.leader.node_host.activation_of = activation_of
     with pytest.raises(WrongDirectory, match="activated with other types"):
         await pair.leader.upgrade(3, 9, 9)
 
