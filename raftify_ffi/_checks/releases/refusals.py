@@ -75,6 +75,8 @@ def check_row_defaults(pair: Pair, interface: Interface, head: dict[str, Any]) -
 
     Only the snapshots of releases up to 0.5.0 do not record these defaults.
     """
+    if interface.is_datastore:  # its schema records them
+        return
     if not head["index"] or pair.action(Occasion.ROW_DEFAULT, pair.verdict_without_marker) is Action.ALLOW:
         return
 
