@@ -188,8 +188,9 @@ async def test_a_start_after_a_crash_checks_its_release_without_a_copy_of_the_da
 )
 async def test_a_node_does_not_depend_on_its_schema_file(tmp_path, damage):
     def node(source):
-        return one_node(tmp_path, load(source).Desk(), shutdown_snapshot_timeout=0)
+        return Raft.build(1, addr, load(source).Desk(), quick_config(tmp_path, shutdown_snapshot_timeout=0))
 
+    (addr,) = free_addrs(1)
     async with node(FIRST) as raft:
         await call(raft, "add", 1)
 
