@@ -265,6 +265,39 @@ async def test_a_missing_field_is_indexed_with_its_recorded_default(record):
     assert pair.state.jobs.by("rank").count() == 2
 
 
+async def test_a_default_for_a_required_field_builds_no_index_again(monkeypatch):
+    old, new = release("rank: int", "Index('rank')"), release("rank: int = 3", "Index('rank')")
+    without_rank = release()
+    pair = Pair(old.Queue)
+    pair.call(old.Queue.put, 0, old.Job("old", 5))
+    running = pair.follower
+
+    await pair.restart(new.Queue)
+    pair.follower = running
+    with monkeypatch.context() as patch:
+        patch.delattr(IndexEntries, "build")  # it would block the event loop
+        pair.call(new.Queue.put, 1, new.Job("new", 4))
+
+    await pair.restart(without_rank.Queue)
+    pair.follower = running
+    pair.call(without_rank.Queue.put, 2, without_rank.Job("newest"))
+    assert [(key, job.rank) for key, job in pair.state.jobs.by("rank").scan(3)] == [(2, 3), (1, 4), (0, 5)]
+
+
+async def test_an_index_follows_an_added_item_that_another_release_displaces():
+    record = "class Job(NamedTuple):"
+    old, other = release(record=record), release("size: int = 0", record=record)
+    ranked = release("rank: int = 1", "Index('rank')", record=record)
+    pair = Pair(old.Queue)
+    await pair.restart(ranked.Queue)
+    running = pair.follower
+    await pair.restart(other.Queue)
+    pair.follower = running
+
+    pair.call(other.Queue.put, 0, other.Job("job", size=7))
+    assert list(pair.state.jobs.by("rank").scan(prefix=(1,))) == [(0, ranked.Job("job", rank=1))]
+
+
 async def test_an_older_release_indexes_values_that_it_cannot_read():
     old = release("state: Literal['open'] = 'open'", "Index('state')")
     new = release("state: Literal['open', 'done'] | None = 'open'", "Index('state')")

@@ -57,6 +57,8 @@ class DeclaredIndexes:
                 stored_name = self._stored_names[name] = _stored_name(f"{where}: {marker!r}", records, name)
                 self._codecs[name] = _codec_for(f"{where}: {marker!r}", name, _field_type(members, stored_name))
 
+        #: The stored names of the fields that existing rows may lack. A new default for any other one changes no entry.
+        self._optional = {field.encode_name for record in records for field in record.fields if not field.required}
         self._definitions = self._definitions_for(members)
         self._has_unique = any(isinstance(marker, Unique) for marker in markers)
 
@@ -65,8 +67,17 @@ class DeclaredIndexes:
         for marker in self.markers:
             names = [self._stored_names[name] for name in marker.fields]
             reader = RowReader(row, names, [self._codecs[name] for name in marker.fields])
-            definitions.append(IndexDefinition(marker.fields, isinstance(marker, Unique), reader))
+            places = self._places(row, names)
+            definitions.append(IndexDefinition(marker.fields, isinstance(marker, Unique), reader, places))
         return definitions
+
+    def _places(self, row: list[Member], names: list[str]) -> list[Any]:
+        return [
+            (position if record.is_array else None, field.default if field.name in self._optional else None)
+            for record in row
+            for position, field in enumerate(record.fields)
+            if field.name in names
+        ]
 
     def for_stored(self, row: list[Member]) -> DeclaredIndexes:
         """Returns the indexes for rows that have this type in the merged schema, with its recorded defaults."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ...codec.zones import MissingZone
 from ...table.byte_table import ByteTable, inline_size
@@ -28,6 +28,8 @@ class IndexDefinition(NamedTuple):
     fields: tuple[str, ...]
     is_unique: bool
     reader: RowReader
+    #: Each field's position in an array, and the default for rows that lack it. If these change, so may the entries.
+    places: list[Any]
 
 
 class IndexEntries:
@@ -76,7 +78,7 @@ class IndexEntries:
         if new is None:
             return
 
-        _, is_unique, reader = self.definition
+        _, is_unique, reader, _ = self.definition
         try:
             value, has_none = reader.read(new)
         except ROW_ERRORS as error:
@@ -247,7 +249,7 @@ def attach_indexes(rows: ByteTable, definitions: list[IndexDefinition]) -> Itera
         for definition in definitions:
             index = indexes.by_fields[definition.fields]
             previous, index.definition = index.definition, definition
-            if definition.reader.signature != previous.reader.signature:
+            if definition.places != previous.places:
                 yield from index.build(rows)
         return
 

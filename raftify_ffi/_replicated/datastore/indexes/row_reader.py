@@ -32,9 +32,6 @@ class RowReader:
         self._decode = msgpack.Decoder(functools.reduce(operator.or_, structs) | None).decode
         self._get_values = operator.attrgetter(*map(_attribute, range(len(names))))
 
-        #: Readers of one index for which this is equal give each row the same bytes.
-        self.signature = [_places_in(record, names) for record in records]
-
     def read(self, row: bytes) -> tuple[bytes, bool]:
         """Returns the encoded values, and whether any is None. A missing one is its recorded default."""
         record = self._decode(row)
@@ -57,14 +54,6 @@ class RowReader:
 
 def _attribute(number: int) -> str:
     return f"value{number}"
-
-
-def _places_in(record: Member, names: Sequence[str]) -> list[tuple[Any, ...]]:
-    return [
-        (record.identity, position if record.is_array else field.name, names.index(field.name), field.default)
-        for position, field in enumerate(record.fields)
-        if field.name in names
-    ]
 
 
 def _struct_for(record: Member, names: Sequence[str]) -> Any:
