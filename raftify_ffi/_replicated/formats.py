@@ -25,6 +25,8 @@ NEWEST_FORMAT: Final = 9
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
 INTERNAL_PREFIX: Final = b"\xc1raftify"
+#: Precedes a call that reads or changes stored rows directly (`admin/`).
+ADMIN_PREFIX: Final = b"\xc1admin"
 
 # Each constant below is the first format with one behaviour. Old entries replay by them, so never change a released one.
 

@@ -74,6 +74,7 @@ REPLICATED_LAYERS = [
     ["digest", "size", "snapshot"],
     ["machine"],
     ["datastore"],
+    ["admin"],
     ["api"],
 ]
 INNER_HEIGHTS = {

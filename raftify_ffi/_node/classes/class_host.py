@@ -13,7 +13,7 @@ from ..._checks.mistakes.findings import Finding
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node import NativeNode
-from ..._replicated.api.nodes import LoggedActivation, Machine, MachineHost, StoredSchema
+from ..._replicated.api.nodes import LoggedActivation, Machine, MachineHost, StoredSchema, answer_admin_query
 from ..running import RunningNode
 from ..store_reports import StoreReports
 from .release_checks import ReleaseChecks
@@ -37,6 +37,7 @@ class ClassHost(MachineHost):
         """`last_index` is the end of the log at this start."""
         self._node = node
         self._native = native
+        self._machine = machine
         self._size = machine.size
         self._reports = reports
         self._last_index = last_index
@@ -67,6 +68,9 @@ class ClassHost(MachineHost):
     def _report_finding(self, finding: Finding) -> None:
         self._node.log.warning("%s", finding.text)
         self._reports.set_notice("mistakes", self.finder.findings.notice(), is_alarm=False)
+
+    def answer_admin_query(self, data: bytes) -> bytes:
+        return answer_admin_query(self._machine, data)
 
     def report_query_error(self, error: Exception) -> None:
         if self._node.applier is not None:

@@ -1,5 +1,6 @@
 """What runs a class, for nodes and the testing tools."""
 
+from ..admin.reads import answer_admin_query
 from ..datastore.advice import MigrationNeeded, short_advice
 from ..datastore.batch import Rejection
 from ..datastore.digests import stored_values
@@ -30,6 +31,7 @@ __all__ = [
     "Rejection",
     "ReplayChecks",
     "StoredSchema",
+    "answer_admin_query",
     "answer_local_query",
     "as_recorded",
     "inactive_fields",

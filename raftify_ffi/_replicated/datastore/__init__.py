@@ -5,6 +5,8 @@
   that fits. `undo.py`: takes the changes back.
 - `calls.py`: calls and results between releases. `call_shapes.py`: the types of a method. `call_notes.py`: what a caller
   says about its release. `call_conversion.py`: the conversion.
+- `repairs.py`: the library's commands that change rows directly. `repair_run.py`: runs one in a batch. `schema_check.py`:
+  checks its keys and rows.
 - `entries.py`: the format of a log entry. `display.py`: its summary.
 - `contents.py`: the stored state, to which every node applies the entries.
 - `schema.py`: the types that the state records. `snapshots.py` and `digests.py`: writing, reading and hashing the state.

@@ -22,6 +22,7 @@ from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
 from ..definition.interface import ALARM_HANDLER
 from ..definition.signature import Signature, wrong_call
+from ..formats import ADMIN_PREFIX
 from ..machine.dispatch import Dispatcher
 from ..machine.verdicts import checked_growth
 from ..machine.view import MachineView
@@ -33,6 +34,7 @@ from .changes import CommandChanges, entry_too_large
 from .entries import AlarmFailure, CancelAlarm, Entry, PassTime, SetAlarm, encode_entry
 from .field_checks import datastore_transactions
 from .quota import BatchQuota
+from .repair_run import repair_too_large, run_repair
 from .undo import Savepoint, UndoLog
 
 #: The remaining commands wait for the next batch once this one has taken this long, or has this many bytes of entries.
@@ -140,6 +142,9 @@ class BatchRun:
         return verdict
 
     def _run_call(self, call: bytes, before: Savepoint) -> Verdict | PassTime:
+        if call.startswith(ADMIN_PREFIX):  # the engine checks the role only for the first bytes
+            return self._run_repair(call)
+
         signature, arguments = self._command_of(call)
         if signature.function is _PASS_TIME:
             return PassTime(*signature.peek(arguments))
@@ -154,6 +159,18 @@ class BatchRun:
         if (objection := self._quota.objection(growth)) is not None:
             return objection
         self._keep(changes, entry, growth)
+        return self._accept(data)
+
+    def _run_repair(self, call: bytes) -> Verdict:
+        entry, growth = run_repair(call, self._machine.interface.name, self._binding, self._undo_log)
+        entry.schema = self._schema
+        data = encode_entry(entry)
+        if len(data) > self._max_entry_bytes:
+            raise repair_too_large(self._max_entry_bytes)
+
+        if (objection := self._quota.objection(growth)) is not None:
+            return objection
+        self._quota.add(growth, ())
         return self._accept(data)
 
     def _command_of(self, call: bytes) -> tuple[Signature, Any]:

@@ -41,6 +41,8 @@ class Binding:
     def __init__(self, state: Any, layout: Layout, contents: Contents) -> None:
         """The object has none of the contents until `use_schema` is called."""
         self.contents = contents
+        #: The recorded schema with this release's usable additions.
+        self.schema = contents.schema
         #: The types of the usable fields that are not tables.
         self.field_types: dict[str, RowType] = {}
         #: Creates the changes of one command.
@@ -59,6 +61,8 @@ class Binding:
 
     def use_schema(self, merged: Schema, unusable: dict[str, str]) -> None:
         """Sets every field of the object. `unusable` has the error for each one that calls must not use."""
+        recorded = {field.name for field in self.contents.schema.fields}
+        self.schema = Schema([field for field in merged.fields if field.name in recorded or field.name not in unusable])
         self.field_types, self._defaults = {}, {}
         attributes = {name: self._unusable(name, text) for name, text in unusable.items()}
 
@@ -96,6 +100,13 @@ class Binding:
             assert field.default is not None  # otherwise it is unusable
             data = self._defaults[field.name] = field.default
         return self._shown(field.name, data)
+
+    def table(self, name: str) -> tuple[ByteTable, TableType | None]:
+        """Returns the current rows of a table in `schema`, and their type unless this release cannot use them."""
+        table = vars(self._state).get(name)
+        if isinstance(table, _GuardedTable):
+            return table._data, table.declared
+        return self.contents.tables[name], None
 
     def encoded_fields(self) -> dict[str, bytes]:
         """Returns a new dict with the fields that are not tables, including those that are not recorded yet."""

@@ -22,7 +22,7 @@ from ..definition.format_markers import Derived
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import Replicated, check_fields
 from ..definition.state_id import new_restore_id
-from ..formats import DATASTORE_FORMAT
+from ..formats import ADMIN_PREFIX, DATASTORE_FORMAT
 from ..index_gaps import IndexGap
 from ..machine.bootstrap import Bootstrap
 from ..machine.checkpoints import checked_afterwards
@@ -42,6 +42,7 @@ from .entries import ENTRY_PREFIX, decode_alarm_failure, decode_entry
 from .index_building import build_indexes, duplicates_notice
 from .merging import Edit, as_recorded
 from .migration import migrated_contents
+from .repairs import not_a_datastore
 from .schema import encode_schema, own_schema
 from .snapshots import ContentsReader, capture, head_if_any, paced, peek_head
 from .stored_schemas import StoredSchema
@@ -79,6 +80,10 @@ class DatastoreMachine(Machine, Prepare):
     @property
     def contents(self) -> Contents | None:
         return None if self._binding is None else self._binding.contents
+
+    @property
+    def binding(self) -> Binding | None:
+        return self._binding
 
     def _measured_state(self) -> Replicated:
         return self._measured or self.state
@@ -141,7 +146,7 @@ class DatastoreMachine(Machine, Prepare):
             no_state = Refused(f"{self.interface.name} has no state yet; retry the command", code="raftify.no_state")
             return [call if call.startswith(ROW) else no_state for call, _ in batch.proposals]
         if self._binding is None:
-            return self.judge(batch, self._is_exempt)
+            return self._judge_deterministic(batch)
 
         if self.is_starting:  # a leader has applied its log
             self.finish_start()
@@ -151,6 +156,13 @@ class DatastoreMachine(Machine, Prepare):
         self.node_host.note_running_batch()
         last_index = max(self.index, self._reached_index)
         return BatchRun(self, self._binding, self._dispatcher, batch, last_index, self.compatibility.extension).run()
+
+    def _judge_deterministic(self, batch: PrepareBatch) -> list[Verdict]:
+        verdicts = self.judge(batch, self._is_exempt)
+        for number, (call, _) in enumerate(batch.proposals):
+            if call.startswith(ADMIN_PREFIX):
+                verdicts[number] = not_a_datastore(self.interface.name)
+        return verdicts
 
     def _is_exempt(self, command: bytes) -> bool:
         with suppress(Exception):  # a failing `frees_space` must not stop the leader

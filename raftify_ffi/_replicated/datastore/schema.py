@@ -65,7 +65,7 @@ class Field(msgspec.Struct, omit_defaults=True):
     type: list[Member]
     #: Its first constant default, encoded.
     default: bytes | None = None
-    #: Whether a `TypedDict` may lack it.
+    #: Whether a record may lack it, in a `TypedDict` or because its default is `UNSET`.
     is_optional: bool = False
     #: Whether this release has given up the values. Only a merged schema has it, and it is never recorded.
     is_retired: bool = False
@@ -173,7 +173,8 @@ class _Describer:
         fields = []
         for one in info.fields:
             default = constant_default(one.default, one.default_factory)
-            is_optional = isinstance(info, seen.TypedDictType) and not one.required
+            has_default = one.default is not NODEFAULT or one.default_factory is not NODEFAULT
+            is_optional = not (one.required or has_default or is_array)
             fields.append(Field(one.encode_name, self.members(one.type), self.encoded(one.type, default), is_optional))
         if not is_array:
             fields.sort(key=lambda one: one.name)

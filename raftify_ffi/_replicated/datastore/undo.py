@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from ..._apply.faults import LocalFault
+from ..table.byte_table import ByteTable
 from ..table.changes import _TableChanges, restore_attributes
 from ..table.field import TableBackedMapping
 from .row_type import RowType
@@ -79,11 +80,18 @@ class TableWrites(_TableChanges):
                 self.rows.put(key, data)
 
 
+class Undoable(Protocol):
+    where: str
+    rows: ByteTable
+
+    def undo(self) -> None: ...
+
+
 class UndoLog:
     def __init__(self, state: Any) -> None:
         self._attributes: dict[str, Any] = state.__dict__
         #: A command adds an item before its first use of each table.
-        self.tables: list[TableWrites] = []
+        self.tables: list[Undoable] = []
 
     def savepoint(self) -> Savepoint:
         return len(self.tables), self._attributes.copy()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from ..._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES
+from ..definition.signature import wrong_call
 from .checkpoints import ReplayChecks
 from .code_checks import CodeChecks
 from .mistake_checks import MistakeChecks
@@ -38,6 +39,10 @@ class MachineHost:
         It is None if the host has no log.
         """
         return None
+
+    def answer_admin_query(self, data: bytes) -> bytes:
+        """Answers a query that starts with `ADMIN_PREFIX`. Any thread may call it."""
+        raise wrong_call("only a running node answers the library's queries for admins")
 
     def report_query_error(self, error: Exception) -> None:
         """Called with the exception from a query of the node's own application. Any thread may call it."""

@@ -21,6 +21,7 @@ from ..definition.methods import Query
 from ..definition.part_paths import PartMethod
 from ..definition.signature import Signature, other_release, wrong_call
 from ..definition.state_id import result_prefix, unwrap_query
+from ..formats import ADMIN_PREFIX
 from ..versions.history import refused
 from .dispatch import resolve
 from .view import MachineView
@@ -86,9 +87,11 @@ def answer_query(
         prefix = result_prefix(machine.state.raft, machine.node_host.repair_index())
         return prefix + answer_query(machine, wrapped, ended, True)
     try:
-        expected, data = split_expected(data)
-        asked = read_call(data)
+        expected, call = split_expected(data)
+        asked = read_call(call)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        if not is_wrapped and data.startswith(ADMIN_PREFIX):  # the engine checks the role only for the first bytes
+            return machine.node_host.answer_admin_query(data)
         raise wrong_call(f"a query must be encoded as [class, version, query, arguments]: {error}") from None
     interface = machine.interface
     if not machine.has_begun:

@@ -53,6 +53,10 @@ class Deployment(Pair):
         _BODIES[:] = [body]
         self.call(type(self.leader.state).run, 0)
 
+    def use_bodies(self, bodies: list[Callable[[Any], object]]) -> None:
+        """Sets what the calls of `run` do, by their number."""
+        _BODIES[:] = bodies
+
     def run_batch(self, *bodies: Callable[[Any], object]) -> list[Any]:
         """Returns the verdicts."""
         _BODIES[:] = bodies

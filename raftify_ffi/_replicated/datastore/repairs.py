@@ -1,0 +1,73 @@
+"""The library's commands that change a datastore's rows directly (docs/reference/call-format.md, "Calls for admins").
+
+Keys, rows and the values of fields are encoded as they are stored. `repair_run.py` runs these commands.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from ..._errors import Refused
+
+#: The most rows in one `UpsertRows`.
+MAX_UPSERTED_ROWS: Final = 500
+
+NO_TABLE: Final = "raftify.no_table"
+NO_ROW: Final = "raftify.no_row"
+INVALID_ROW: Final = "raftify.invalid_row"
+NOT_A_DATASTORE: Final = "raftify.not_a_datastore"
+
+
+class AdminCall(msgspec.Struct, tag_field="call", forbid_unknown_fields=True):
+    """Follows `ADMIN_PREFIX`. A node must refuse an option that it does not know, instead of ignoring it."""
+
+
+class SetRow(AdminCall, tag="set"):
+    table: str
+    key: bytes
+    row: bytes
+
+
+class MergeFields(AdminCall, tag="merge"):
+    """Replaces some fields of an existing row."""
+
+    table: str
+    key: bytes
+    fields: dict[str, bytes]
+
+
+class DeleteRow(AdminCall, tag="delete"):
+    table: str
+    key: bytes
+
+
+class UpsertRows(AdminCall, tag="upsert"):
+    """Stores the first rows, until one is rejected or the time is up. The result is their number, which is at least 1."""
+
+    table: str
+    rows: list[tuple[bytes, bytes]]
+
+
+Repair = SetRow | MergeFields | DeleteRow | UpsertRows
+
+
+class RowChange(msgspec.Struct):
+    """The result of the other commands. None stands for a missing row."""
+
+    before: bytes | None
+    after: bytes | None
+
+
+def not_a_datastore(class_name: str) -> Refused:
+    text = (
+        f"the rows of {class_name} cannot be changed directly, because it is not a datastore: its log has only calls of "
+        "its own commands, which every node replays; add a command that makes the change"
+    )
+    return Refused(text, code=NOT_A_DATASTORE).of_the_library()
+
+
+def no_table(class_name: str, name: str, tables: list[str]) -> Refused:
+    advice = f"use one of {', '.join(tables)}" if tables else "it has no tables"
+    return Refused(f"{class_name} has no table {name!r:.100}; {advice}", code=NO_TABLE)
