@@ -16,6 +16,7 @@ from ..datastore.repairs import (
     MergeFields,
     Repair,
     RowChange,
+    SetField,
     SetRow,
     UpsertRows,
     not_a_datastore,
@@ -128,6 +129,10 @@ class TableAdmin:
 
     async def delete(self, table: str, key: bytes) -> RowChange:
         return msgpack.decode(await self._propose(DeleteRow(table, key)), type=RowChange)
+
+    async def set_field(self, name: str, value: bytes) -> RowChange:
+        """Replaces a field that is not a table."""
+        return msgpack.decode(await self._propose(SetField(name, value)), type=RowChange)
 
     async def upsert(self, table: str, rows: Sequence[tuple[bytes, bytes]]) -> int:
         """Stores the first of these keys and rows in one short command, and returns their number, which is at least 1.

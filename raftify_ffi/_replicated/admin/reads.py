@@ -10,7 +10,7 @@ from msgspec import msgpack
 
 from ..._errors import Refused
 from ..datastore.indexes.values import ENCODED_NONE
-from ..datastore.repairs import NO_TABLE, no_table
+from ..datastore.repairs import no_field, no_table
 from ..datastore.schema import NONE, Member
 from ..datastore.schema_check import InvalidValue, ValueCheck
 from ..definition.interface import Interface
@@ -86,8 +86,7 @@ def _kind_of(interface: Interface) -> ClassKind:
 def _field(class_name: str, source: Source, name: str) -> bytes:
     fields = [one for one, is_table in source.is_table.items() if not is_table]
     if name not in fields:
-        advice = f"use one of {', '.join(fields)}" if fields else "it has none"
-        raise Refused(f"{class_name} has no field {name!r:.100} that is not a table; {advice}", code=NO_TABLE)
+        raise no_field(class_name, name, fields)
     return source.value(name)
 
 

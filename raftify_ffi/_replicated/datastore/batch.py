@@ -162,7 +162,7 @@ class BatchRun:
         return self._accept(data)
 
     def _run_repair(self, call: bytes) -> Verdict:
-        entry, growth = run_repair(call, self._machine.interface.name, self._binding, self._undo_log)
+        entry, growth = run_repair(call, self._machine.interface.name, self._binding, self._fields, self._undo_log)
         entry.schema = self._schema
         data = encode_entry(entry)
         if len(data) > self._max_entry_bytes:
@@ -171,6 +171,7 @@ class BatchRun:
         if (objection := self._quota.objection(growth)) is not None:
             return objection
         self._quota.add(growth, ())
+        self._fields |= entry.fields
         return self._accept(data)
 
     def _command_of(self, call: bytes) -> tuple[Signature, Any]:

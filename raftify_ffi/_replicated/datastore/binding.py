@@ -113,7 +113,7 @@ class Binding:
         return self._defaults | self.contents.fields
 
     def show_fields(self, fields: dict[str, bytes]) -> None:
-        """Called when an entry has changed fields that are not tables."""
+        """Called when an entry or a repair has changed fields that are not tables."""
         attributes = self._state.__dict__
         for name, data in fields.items():
             if name in self.field_types:

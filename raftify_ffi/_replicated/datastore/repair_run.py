@@ -17,7 +17,7 @@ from ..._apply.replies import text_of
 from ..._errors import UNKNOWN_VALUE, Refused
 from ..definition.signature import wrong_call
 from ..formats import ADMIN_PREFIX
-from ..table.byte_table import ByteTable
+from ..table.field import TableType
 from .binding import Binding
 from .contents import write_rows
 from .entries import Entry, TableChange
@@ -31,8 +31,10 @@ from .repairs import (
     MergeFields,
     Repair,
     RowChange,
+    SetField,
     SetRow,
     UpsertRows,
+    no_field,
     no_table,
 )
 from .schema_check import InvalidValue, KeyCheck, ValueCheck
@@ -44,6 +46,7 @@ _MAX_UPSERT_SECONDS: Final = 0.01
 _COMMAND_NAMES: Final = {
     SetRow: "table set",
     MergeFields: "table set",
+    SetField: "table set",
     DeleteRow: "table delete",
     UpsertRows: "table import",
 }
@@ -51,12 +54,19 @@ _COMMAND_NAMES: Final = {
 _decode_repair: Final = msgpack.Decoder(Repair).decode
 
 
-def run_repair(call: bytes, class_name: str, binding: Binding, undo_log: UndoLog) -> tuple[Entry, int]:
-    """Returns the entry and the state's growth. Whether it raises or not, its changes stay until they are rolled back."""
+def run_repair(
+    call: bytes, class_name: str, binding: Binding, fields: dict[str, bytes], undo_log: UndoLog
+) -> tuple[Entry, int]:
+    """Returns the entry and the state's growth. Whether it raises or not, its changes stay until they are rolled back.
+
+    `fields` has the encoded fields as the batch's earlier commands have left them.
+    """
     try:
         repair = _decode_repair(memoryview(call)[len(ADMIN_PREFIX) :])
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise wrong_call(f"the library has no such command for admins: {error}") from None
+    if isinstance(repair, SetField):
+        return _set_field(repair, class_name, binding, fields)
 
     table = _TableRepair(class_name, repair.table, binding)
     undo_log.tables.append(table)
@@ -67,6 +77,38 @@ def run_repair(call: bytes, class_name: str, binding: Binding, undo_log: UndoLog
     changes = [TableChange(repair.table, False, changed)] if changed else []
     entry = Entry(_COMMAND_NAMES[type(repair)], msgpack.encode(result), changes, {}, [])
     return entry, math.ceil(size_with_indexes(table.rows) - size_before)
+
+
+def _set_field(repair: SetField, class_name: str, binding: Binding, fields: dict[str, bytes]) -> tuple[Entry, int]:
+    name, where = repair.name, f"{class_name}.{repair.name}"
+    types = {field.name: field.type for field in binding.schema.fields if not field.is_table}
+    if name not in types:
+        raise no_field(class_name, name, list(types))
+
+    try:
+        after = ValueCheck(where, types[name]).checked(repair.value)
+        _check_decodes(where, binding.field_types.get(name), after)
+    except InvalidValue as error:
+        raise _invalid(error) from None
+
+    before = fields[name]
+    binding.show_fields({name: after})
+    entry = Entry(_COMMAND_NAMES[SetField], msgpack.encode(RowChange(before, after)), [], {name: after}, [])
+    return entry, len(after) - len(before)
+
+
+def _check_decodes(where: str, declared: TableType | None, data: bytes) -> None:
+    """A value of the right type can still fail in `__post_init__`. Every call that reads it would then fail too."""
+    if declared is None:
+        return
+    try:
+        declared.decode(data)
+    except Exception as error:
+        if isinstance(error, MemoryError) or is_from_signal_handler(error):
+            raise
+        needs_newer_release = isinstance(error, Refused) and error.code == UNKNOWN_VALUE
+        if not needs_newer_release:
+            raise InvalidValue(f"the class of {where} cannot decode it: {text_of(error)}") from None
 
 
 def repair_too_large(limit: int) -> Refused:
@@ -87,7 +129,6 @@ class _TableRepair:
         key_type, row_type = tables[name].type[0].items
 
         self.where = f"{class_name}.{name}"
-        self.rows: ByteTable
         self.rows, self._declared = binding.table(name)
         self._key_check = KeyCheck(self.where, key_type)
         self._row_check = ValueCheck(f"{self.where}[…]", row_type)
@@ -108,24 +149,15 @@ class _TableRepair:
         self._key_check.check(repair.key)
         if isinstance(repair, DeleteRow):
             return None
-        if isinstance(repair, SetRow):
-            return self._decodable(self._row_check.checked(repair.row))
-        if before is None:
-            raise Refused(f"{self.where} has no row with this key; set the whole row to add it", code=NO_ROW)
-        return self._decodable(self._row_check.merged(before, repair.fields))
 
-    def _decodable(self, row: bytes) -> bytes:
-        """A row of the right type can still fail in `__post_init__`. Every call that reads it would then fail too."""
-        try:
-            if self._declared is not None:
-                self._declared.decode(row)
-        except Exception as error:
-            if isinstance(error, MemoryError) or is_from_signal_handler(error):
-                raise
-            needs_newer_release = isinstance(error, Refused) and error.code == UNKNOWN_VALUE
-            if not needs_newer_release:
-                raise InvalidValue(f"the class of {self.where}[…] cannot decode it: {text_of(error)}") from None
-        return row
+        if isinstance(repair, SetRow):
+            after = self._row_check.checked(repair.row)
+        elif before is not None:
+            after = self._row_check.merged(before, repair.fields)
+        else:
+            raise Refused(f"{self.where} has no row with this key; set the whole row to add it", code=NO_ROW)
+        _check_decodes(f"{self.where}[…]", self._declared, after)
+        return after
 
     def upsert(self, rows: list[tuple[bytes, bytes]]) -> int:
         if not 0 < len(rows) <= MAX_UPSERTED_ROWS:
@@ -165,4 +197,4 @@ class _TableRepair:
 
 
 def _invalid(error: InvalidValue) -> Refused:
-    return Refused(f"the row was not written, because {error}; correct it, and try again", code=INVALID_ROW)
+    return Refused(f"nothing was written, because {error}; correct it, and try again", code=INVALID_ROW)

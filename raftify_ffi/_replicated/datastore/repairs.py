@@ -50,11 +50,18 @@ class UpsertRows(AdminCall, tag="upsert"):
     rows: list[tuple[bytes, bytes]]
 
 
-Repair = SetRow | MergeFields | DeleteRow | UpsertRows
+class SetField(AdminCall, tag="set_field"):
+    """Replaces the value of a field that is not a table."""
+
+    name: str
+    value: bytes
+
+
+Repair = SetRow | MergeFields | DeleteRow | UpsertRows | SetField
 
 
 class RowChange(msgspec.Struct):
-    """The result of the other commands. None stands for a missing row."""
+    """The result of every command but `UpsertRows`. None stands for a missing row."""
 
     before: bytes | None
     after: bytes | None
@@ -71,3 +78,8 @@ def not_a_datastore(class_name: str) -> Refused:
 def no_table(class_name: str, name: str, tables: list[str]) -> Refused:
     advice = f"use one of {', '.join(tables)}" if tables else "it has no tables"
     return Refused(f"{class_name} has no table {name!r:.100}; {advice}", code=NO_TABLE)
+
+
+def no_field(class_name: str, name: str, fields: list[str]) -> Refused:
+    advice = f"use one of {', '.join(fields)}" if fields else "it has none"
+    return Refused(f"{class_name} has no field {name!r:.100} that is not a table; {advice}", code=NO_TABLE)

@@ -114,7 +114,7 @@ async def test_only_the_one_encoding_of_a_key_is_accepted(annotation, valid, inv
     assert dict(deployment.state.rows) == {valid: 1}
 
 
-@dataclass
+@dataclass(frozen=True)
 class Checked:
     low: int
     high: int
@@ -239,6 +239,26 @@ async def test_an_added_table_can_be_filled_before_any_command_has_recorded_it()
     await admin.set("notes", key(1), encoded("text"))
     await deployment.restart(new)
     assert dict(deployment.state.notes) == {1: "text"}
+
+
+async def test_a_field_is_set_for_the_later_commands_of_its_batch_and_undone_with_it():
+    deployment, admin = start(release({"next_id": int, "span": Checked | None}, {"next_id": 1, "span": None}))
+    assert msgspec.structs.astuple(await admin.set_field("next_id", encoded(5))) == (encoded(1), encoded(5))
+
+    deployment.use_bodies([lambda desk: setattr(desk, "next_id", desk.next_id + 1)])
+    increment = deployment.encode(type(deployment.state).run, 0)
+    calls = [increment, by_hand(call="set_field", name="next_id", value=encoded(9)), increment]
+    deployment.prepare(*calls)
+    assert deployment.leader.state.next_id == 5
+    assert msgpack.decode(deployment.commit(*calls)[1]) == {"before": encoded(6), "after": encoded(9)}
+    assert deployment.state.next_id == 10
+
+    for name, value, reason in [("next_id", "1", "must be int"), ("span", {"low": 2, "high": 1}, "cannot decode")]:
+        with pytest.raises(Refused, match=reason):
+            await admin.set_field(name, encoded(value))
+    with pytest.raises(Refused, match="use one of next_id, span"):
+        await admin.set_field("id", encoded(1))
+    await deployment.assert_equal()
 
 
 @pytest.fixture
