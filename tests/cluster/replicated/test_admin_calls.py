@@ -1,6 +1,7 @@
 """The library's calls for admins on running nodes, built by hand as docs/reference/call-format.md describes them."""
 
 import asyncio
+from collections import Counter
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -106,3 +107,27 @@ async def test_an_import_stops_at_the_quota_and_a_delete_still_works(tmp_path):
         assert 0 < len(raft.store.users) == number
         await client.propose(call("delete", table="users", key=b"0"))
         assert "0" not in raft.store.users
+
+
+@pytest.mark.deep
+async def test_each_write_takes_effect_once_across_a_failover(raft_cluster, failure):
+    cluster = await raft_cluster(Desk)
+    leader, followers = cluster.leader, cluster.followers
+    replaced = []
+
+    async def write(client, emails):
+        for email in emails:
+            change = msgpack.decode(await client.propose(set_user("ann", email), timeout=TIMEOUT))
+            replaced.append(change["before"] and msgpack.decode(change["before"])["email"])
+
+    emails = [str(number) for number in range(400)]
+    async with RaftServiceClient.connect(*(node.raft.addr for node in (leader, *followers)), session=True) as client:
+        await client.call(Desk.user, "ann")
+        writers = asyncio.gather(*(write(client, emails[start::20]) for start in range(20)))
+        await until(lambda: replaced)
+        await failure.fail(leader)
+        await writers
+        last = await client.call(Desk.user, "ann")
+
+    # A write that was applied twice would have been replaced twice.
+    assert Counter([*replaced, last.email]) == Counter([None, *emails])
