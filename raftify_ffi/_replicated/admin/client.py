@@ -8,7 +8,7 @@ from typing import Any, Final, Protocol
 import msgspec
 from msgspec import msgpack
 
-from ..._errors import ApplyError, Refused
+from ..._errors import ApplyError, InvalidArgument, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..datastore.repairs import (
     MAX_UPSERTED_ROWS,
@@ -53,7 +53,7 @@ class TableAdmin:
         """Describes the class, and each of its tables and other fields."""
         try:
             listing: Listing = await self._ask(ListFields(), Listing)
-        except (ApplyError, msgspec.MsgspecError) as error:
+        except (ApplyError, InvalidArgument, msgspec.MsgspecError) as error:
             if isinstance(error, Refused) and error.code in _LISTING_CODES:
                 raise
             text = (

@@ -30,7 +30,7 @@ class Echo(Recorder):
 
 @pytest.mark.parametrize("make", [Recorder, Echo, SqliteStore])
 async def test_it_sends_no_command_to_another_state_machine(tmp_path, make):
-    store = make()
+    store = make(tmp_path / "app.db") if make is SqliteStore else make()
     async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
         with pytest.raises(Refused, match="cannot show its tables") as raised:
             await TableAdmin(client).delete("users", b"key")
