@@ -135,11 +135,14 @@ class _Writer:
         for field in record.fields:
             own_type = own_fields[targets[field.name]].type if field.name in targets else None
             text = self._old_type(field.type, own_type)
-            if field.is_optional:
+            default = _default_text(field, own_type)
+            if field.is_optional and _is_typed_dict(record, own):
                 self._imports.add(f"import {_TYPING}")
                 text = f"{_TYPING}.NotRequired[{text}]"
+            elif field.is_optional:
+                self._imports.add("import msgspec")
+                text, default = f"{text} | msgspec.UnsetType", "msgspec.UNSET"
 
-            default = _default_text(field, own_type)
             if default in ("list()", "dict()", "set()") and _is_dataclass(record):
                 default = f"dataclasses.field(default_factory={default.removesuffix('()')})"
             lines.append((field.name, text, default))
@@ -148,15 +151,15 @@ class _Writer:
         names = (f"{stem}{number if number > 1 else ''}{self._suffix}" for number in itertools.count(1))
         while True:
             name = next(names)
-            definition = _block(self._record_line(name, record), *(_record_body(record, lines) or ["pass"]))
+            definition = _block(self._record_line(name, record, own), *(_record_body(record, lines) or ["pass"]))
             if self._records.setdefault(name, definition) == definition:
                 return name
 
-    def _record_line(self, name: str, record: Member) -> str:
+    def _record_line(self, name: str, record: Member, own: Any) -> str:
         if record.is_model:
             self._imports.add("import pydantic")
             return f"class {name}(pydantic.BaseModel, frozen=True):"
-        if any(field.is_optional for field in record.fields):
+        if _is_typed_dict(record, own):
             return f"class {name}({_TYPING}.TypedDict):"
         if _is_dataclass(record):
             self._imports.add("import dataclasses")
@@ -251,7 +254,7 @@ class _Writer:
         return PLACEHOLDER
 
     def _converted_record(self, value: str, old: Member, own: Any) -> str:
-        if any(field.is_optional for field in old.fields):
+        if _is_typed_dict(old, own):
             return PLACEHOLDER
         old_fields, own_fields = {one.name: one for one in old.fields}, _fields_of(own)
         sources = self._record_sources(old, own)
@@ -260,13 +263,23 @@ class _Writer:
         for name, field in own_fields.items():
             if (source_name := sources.get(name)) is not None:
                 source = old_fields[source_name]
-                arguments.append(f"{field.name}={self._converted(f'{value}.{source.name}', source.type, field.type)}")
+                converted = self._converted(read := f"{value}.{source.name}", source.type, field.type)
+                cannot_be_unset = converted != read or field.required
+                arguments.append(f"{field.name}={PLACEHOLDER if source.is_optional and cannot_be_unset else converted}")
             elif field.required or name in sources:
                 arguments.append(f"{field.name}={PLACEHOLDER}")
 
         model_fields = class_of(own).model_fields.values() if isinstance(own, ModelType) else ()
         has_aliases = any(one.validation_alias for one in model_fields)
         return f"{_class_text(own.cls)}{'.model_construct' * has_aliases}({', '.join(arguments)})"
+
+
+def _is_typed_dict(record: Member, own: Any) -> bool:
+    """Whether the old record is written as one. In any other class, an optional field has the default `UNSET`."""
+    is_now_a_class = isinstance(own, (seen.StructType, seen.DataclassType))
+    has_defaults = any(field.default is not None for field in record.fields)
+    has_optional_fields = any(field.is_optional for field in record.fields)
+    return has_optional_fields and _is_dataclass(record) and not (is_now_a_class or has_defaults)
 
 
 def _is_dataclass(record: Member) -> bool:

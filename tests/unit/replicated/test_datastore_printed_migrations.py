@@ -17,6 +17,7 @@ def desk(records, fields, fill="pass", keywords=""):
 USERS = ["users: Table[str, User]"]
 COLOR = "class Color(enum.Enum):\n    RED = {}\n    BLUE = {}\n"
 ADDRESS = "@dataclass\nclass Address:\n    city: str\n"
+UNSET = "class User(msgspec.Struct):\n    {}: str\n    age: int | msgspec.UnsetType = msgspec.UNSET\n"
 SHAPES = """
 class Circle(msgspec.Struct, tag=True):
     radius: int
@@ -96,6 +97,11 @@ EDITS = {
             ["shapes: Table[int, Circle]", "at: Point = Point(0.0)"],
         ),
         "(desk.shapes[1].size, repr(desk.at)) == (2, 'Point(x=0.0)')",
+    ),
+    "a rename beside an unset field": (
+        desk(UNSET.format("nick"), USERS, "self.users['a'] = User('ann'); self.users['b'] = User('bob', 3)"),
+        desk(UNSET.format("name"), USERS),
+        "list(desk.users.values()) == [User('ann'), User('bob', 3)]",
     ),
     "a rename after an addition that old rows lack": (
         desk("@dataclass\nclass User:\n    nick: str = ''", USERS, "self.users['a'] = User('ann')"),
