@@ -145,7 +145,7 @@ def _index_of(where: str, table: StoredTable, fields: tuple[str, ...]) -> Stored
 
 
 def _encoded_bound(where: str, index: StoredIndex, values: tuple[bytes, ...]) -> bytes:
-    fields, _, reader = index.entries.definition
+    fields, reader = index.entries.definition.fields, index.entries.definition.reader
     if len(values) > len(fields):
         raise wrong_call(f"a bound has {len(values)} values, but the index of {where} has only {quoted(fields)}")
 
