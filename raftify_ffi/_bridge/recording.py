@@ -25,6 +25,8 @@ from .._model.store import Applied
 #: The header of a command: index, term, microseconds since 1970, size.
 _COMMAND_HEADER: Final = struct.Struct("<QQQQ")
 _STATE_CHUNK_BYTES: Final = 1 << 20
+#: How much of the commands' file stays in the process's resident memory after it has been read.
+_MAPPED_BYTES: Final = 1 << 20
 
 
 class Activation(msgspec.Struct, frozen=True):
@@ -68,12 +70,15 @@ class Recording(msgspec.Struct):
         if not self.count:
             return
         with mmap.mmap(self.commands, 0, access=mmap.ACCESS_READ) as data:
-            at = 0
+            at = released = 0
             for _ in range(self.count):
                 index, term, micros, size = _COMMAND_HEADER.unpack_from(data, at)
                 at += _COMMAND_HEADER.size
                 yield data[at : at + size], Applied(index, term, micros / 1e6)
                 at += size
+                if at - released > _MAPPED_BYTES:
+                    data.madvise(mmap.MADV_DONTNEED)
+                    released = at
 
 
 @contextmanager

@@ -37,7 +37,11 @@ _COMMAND_MODULES: dict[str, dict[str, tuple[str, ...]]] = {
         "_limiters": ("limiter",),
         "_channels": ("channel",),
     },
-    "Call your own state machine": {"_calls": ("call", "query", "watch"), "_propose": ("propose",)},
+    "Call your own state machine": {
+        "_calls": ("call", "query", "watch"),
+        "_tables": ("table",),
+        "_propose": ("propose",),
+    },
     "Monitor and inspect": {"_health": ("status", "health"), "_debug": ("debug", "describe")},
     "Manage the cluster": {"_members": ("member",), "_leader": ("leader",), "_quota": ("quota",)},
     "Back up and recover": {

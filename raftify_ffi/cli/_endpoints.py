@@ -45,6 +45,10 @@ class Address(click.Argument):
     def __init__(self, param_decls: Sequence[str], **settings: Any) -> None:
         super().__init__(param_decls, **{**settings, "required": True, "callback": _resolve})
 
+    def takes(self, word: str) -> bool:
+        """Returns whether a command's first argument is meant for this parameter, and not for the next one."""
+        return looks_like_address(word)
+
 
 def _remember(context: click.Context, _parameter: click.Parameter, value: str | None) -> None:
     if value is not None:
@@ -62,7 +66,7 @@ option = click.option(
 )
 
 
-def _looks_like_address(word: str) -> bool:
+def looks_like_address(word: str) -> bool:
     """Also accepts near misses, such as a port above 65535 or an empty shell variable, so that they are reported."""
     parts = [part.strip() for part in word.split(",") if part.strip()]
     if not parts or _URL.match(parts[0]):
@@ -76,7 +80,9 @@ def _arguments_of(command: click.Command) -> list[click.Parameter]:
 
 def with_address(command: click.Command, words: Sequence[str]) -> list[str]:
     """Returns the words from the command's first argument on, with a placeholder if they start with no address."""
-    if words and (len(_arguments_of(command)) == 1 or _looks_like_address(words[0])):
+    address, *others = _arguments_of(command)
+    assert isinstance(address, Address)
+    if words and (not others or address.takes(words[0])):
         return list(words)
     return [OMITTED, *words]
 
@@ -119,6 +125,11 @@ def chosen_url() -> ClusterUrl | None:
     """Returns the URL of the running command, or None if it has plain addresses."""
     context = click.get_current_context(silent=True)
     return (context.obj or {}).get("url") if context else None
+
+
+def is_argument() -> bool:
+    """Returns whether the running command has its address from its first argument."""
+    return bool(click.get_current_context().obj["address"].source == "argument")
 
 
 def reads_stale() -> bool:

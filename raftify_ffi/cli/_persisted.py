@@ -114,12 +114,22 @@ def show_all(parent: str, *, start: int, limit: int, decode: str | None, raw: bo
 
 def _read(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> dict[str, Any]:
     """Returns what the directory holds: its metadata first, then its entries for JSON or for the table."""
+    from . import _changed_rows
+
     # Without --decode the decoder is the one that the program has set (`cli_main`).
     decoder = _decode.load(decode) if decode else get_deserializer("log_entry", "entry_data")
     found = report(directory, start, limit)
     metadata = {key: value for key, value in found.items() if key not in _ENTRY_KEYS}
-    view = entry_view if _render.wants_json(output) else _entry_row
-    entries = [view(entry, decoder, raw) for entry in found["entries"]]
+    changes = {} if raw or decoder is not None else _changed_rows.by_index(directory, found)
+
+    entries: list[Any] = []
+    for entry in found["entries"]:
+        changed = changes.get(entry["index"])
+        if not _render.wants_json(output):
+            entries.append(_entry_row(entry, decoder, raw))
+            entries += [["", "", "", "", line] for line in (_changed_rows.lines_of(changed) if changed else ())]
+        else:
+            entries.append(entry_view(entry, decoder, raw) | ({"data": changed} if changed else {}))
     return {**metadata, "entries": entries, "next_index": found.get("next_index")}
 
 
@@ -200,6 +210,8 @@ def debug_persisted_all(directory: str, **options: Any) -> None:
 @_offline
 def debug_entries(directory: str, **options: Any) -> None:
     """Show the log entries in DIR, the directory of one node. Equivalent to `describe logs`.
+
+    A datastore's entry is shown as the name of its command, and the rows and fields that it has changed.
 
     A node's log cannot be read over the network, so run this on the machine that has the directory.
     """

@@ -63,11 +63,15 @@ class Progress:
             click.echo(f"\r{'':{self._width}}\r", nl=False, err=True)
 
 
+def is_shown() -> bool:
+    context = click.get_current_context(silent=True)
+    return context is not None and bool(context.meta.get(__name__))
+
+
 @contextlib.contextmanager
 def polled(describe: Callable[[], str]) -> Iterator[None]:
     """Shows `describe()` and the elapsed time while the block runs, which may be one long call into the library."""
-    context = click.get_current_context(silent=True)
-    if context is None or not context.meta.get(__name__):
+    if not is_shown():
         yield
         return
     begun, done = time.monotonic(), threading.Event()

@@ -74,7 +74,7 @@ REPLICATED_LAYERS = [
     ["digest", "size", "snapshot"],
     ["machine"],
     ["datastore"],
-    ["admin"],
+    ["admin", "inspection"],
     ["api"],
 ]
 INNER_HEIGHTS = {

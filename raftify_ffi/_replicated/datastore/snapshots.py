@@ -22,23 +22,23 @@ from ..table.field import PIECE_ENTRIES, pieces
 from .contents import Contents
 from .schema import Schema, decode_schema
 
-_ROW_HEADER_BYTES: Final = 5
+ROW_HEADER_BYTES: Final = 5
 
 
 class _Row(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     pass
 
 
-class _Schema(_Row, tag="schema"):
+class SchemaRow(_Row, tag="schema"):
     data: bytes
 
 
-class _Value(_Row, tag="field"):
+class FieldRow(_Row, tag="field"):
     name: str
     data: bytes
 
 
-class _Rows(_Row, tag="rows"):
+class TableRows(_Row, tag="rows"):
     table: str
     rows: dict[bytes, bytes]
 
@@ -58,7 +58,9 @@ class _AlarmTimes(_Row, tag="times"):
     alarms: dict[str, float]
 
 
-_decode_row: Final = msgpack.Decoder(_Schema | _Value | _Rows | _Clock | _FreshAlarms | _AlarmTimes | None).decode
+decode_row: Final = msgpack.Decoder(
+    SchemaRow | FieldRow | TableRows | _Clock | _FreshAlarms | _AlarmTimes | None
+).decode
 
 
 # ---- writing ---------------------------------------------------------------------------------------------------------
@@ -69,8 +71,8 @@ def capture(contents: Contents, format: int, facts: dict[str, Any]) -> Iterator[
     alarms = contents.alarms
     first_rows = [
         [MAGIC, format, {**facts, "fields": {}, "commands": {}, DATASTORE_KEY: True}],
-        _Schema(contents.encoded_schema),
-        *(_Value(name, data) for name, data in sorted(contents.fields.items())),
+        SchemaRow(contents.encoded_schema),
+        *(FieldRow(name, data) for name, data in sorted(contents.fields.items())),
         _Clock(alarms.passed, alarms.term, alarms.told, alarms.shortest),
     ]
     tables = {name: copy.copy(table) for name, table in contents.tables.items()}
@@ -86,7 +88,7 @@ def _values(
     yield from map(_AlarmTimes, _in_pieces(times))
     for name in sorted(tables):
         steps = ((key, data, len(key) + len(data)) for key, data in tables.pop(name).scan())
-        yield from (_Rows(name, piece) for piece in pieces(steps) if piece)
+        yield from (TableRows(name, piece) for piece in pieces(steps) if piece)
     yield None
 
 
@@ -108,7 +110,7 @@ async def paced(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
 
 def _first_row_length(data: bytes | bytearray) -> int | None:
     """Returns None unless the data has a whole row."""
-    length = _ROW_HEADER_BYTES + int.from_bytes(data[1:_ROW_HEADER_BYTES], "big")
+    length = ROW_HEADER_BYTES + int.from_bytes(data[1:ROW_HEADER_BYTES], "big")
     return length if length <= len(data) else None
 
 
@@ -144,8 +146,8 @@ def first_schema(start: bytes, rest: Iterator[bytes]) -> Schema:
             raise ValueError("the state of the datastore is incomplete")
         data += chunk
 
-    value = _decode_row(data[_ROW_HEADER_BYTES:length])
-    if not isinstance(value, _Schema):
+    value = decode_row(data[ROW_HEADER_BYTES:length])
+    if not isinstance(value, SchemaRow):
         raise ValueError("the state of the datastore does not start with its schema")
     return decode_schema(value.data)
 
@@ -180,23 +182,23 @@ class ContentsReader:
         while (length := _first_row_length(self._buffer)) is not None:
             if self._has_ended or not self._buffer.startswith(ROW):
                 raise ValueError("the state of the datastore has unexpected data")
-            data = self._buffer[_ROW_HEADER_BYTES:length]
+            data = self._buffer[ROW_HEADER_BYTES:length]
             del self._buffer[:length]
 
             if self._has_head:
-                yield from self._add(_decode_row(data))
+                yield from self._add(decode_row(data))
             self._has_head = True
             yield
 
     def _add(self, value: Any) -> Iterator[None]:
         contents = self._contents
-        if isinstance(value, _Schema) and contents is None:
+        if isinstance(value, SchemaRow) and contents is None:
             self._contents = Contents(value.data, self._moment)
         elif contents is None:
             raise ValueError("the state of the datastore does not start with its schema")
-        elif isinstance(value, _Rows) and value.table in contents.tables:
+        elif isinstance(value, TableRows) and value.table in contents.tables:
             contents.tables[value.table].extend(value.rows.items())
-        elif isinstance(value, _Value):
+        elif isinstance(value, FieldRow):
             contents.set_field(value.name, value.data)
         elif isinstance(value, _Clock):
             vars(contents.alarms).update(msgspec.structs.asdict(value))

@@ -1,0 +1,57 @@
+"""`raftify_cli table` in a terminal, in a pipe, and under signals."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from support.harness import one_node
+from support.polling import until
+from support.replicated.help_desk import Desk, User, users
+from support.running.terminals import in_terminal
+
+TABLE = [sys.executable, "-m", "raftify_ffi.cli", "table"]
+
+
+@pytest.fixture
+async def desk(tmp_path):
+    async with one_node(tmp_path / "logs", Desk()) as raft:
+        await raft.call(Desk.sign_up, [User("A\x1b[2J", "a" * 200, tags=["tag"] * 50), *users(5000)])
+        yield raft
+
+
+async def test_a_terminal_gets_rows_that_fit_and_a_progress_bar(desk, tmp_path):
+    code, text = await asyncio.to_thread(
+        in_terminal, [*TABLE, "scan", desk.addr, "users", "--limit", "3"], tmp_path, []
+    )
+    heading, *rows = text.splitlines()[:4]
+    assert code == 0 and "email" in heading
+    assert all(len(row) <= 80 and row.isprintable() for row in rows) and rows[0].endswith("…")
+
+    code, text = await asyncio.to_thread(in_terminal, [*TABLE, "export", desk.addr, "--file", "rows"], tmp_path, [])
+    assert code == 0 and "\rexporting [" in text and "of 5,001 rows" in text
+
+
+@pytest.mark.parametrize("number", [None, signal.SIGINT, signal.SIGTERM], ids=["closed pipe", "Ctrl-C", "SIGTERM"])
+async def test_an_export_that_ends_early_leaves_no_temporary_files(desk, tmp_path, number):
+    (scratch := tmp_path / "scratch").mkdir()
+    environment = {**os.environ, "TMPDIR": str(scratch)}
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+
+    with await asyncio.to_thread(subprocess.Popen, [*TABLE, "export", desk.addr], env=environment, **pipes) as process:
+        await asyncio.to_thread(process.stdout.readline)  # the rest does not fit in the pipe
+        if number is None:
+            process.stdout.close()
+        else:
+            process.send_signal(number)
+        await until(process.poll, lambda code: code is not None)
+        errors = process.stderr.read().strip()
+
+    expected = {None: (0, b""), signal.SIGINT: (130, b"raftify_cli: interrupted"), signal.SIGTERM: (-15, b"")}
+    assert (process.returncode, errors) == expected[number]
+    assert list(scratch.iterdir()) == []
