@@ -34,7 +34,7 @@ class DeclaredIndexes:
     def __init__(self, where: str, markers: list[Index], row: seen.Type) -> None:
         self._where = where
         self.markers = markers
-        records = [one for one in flattened(row) if not isinstance(one, seen.NoneType)]
+        records: list[Any] = [one for one in flattened(row) if not isinstance(one, seen.NoneType)]
         members = members_of(row)
         #: Whether the fields of every row are attributes.
         self._has_attributes = not any(isinstance(one, (seen.TypedDictType, seen.NoneType)) for one in flattened(row))
