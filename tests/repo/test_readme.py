@@ -38,8 +38,7 @@ KNOWN = {
     "in a node",
     "in a client",
     "a new command",
-    "a new version",
-    "activate the version",
+    "call the new command",
     "a fourth process",
     "run while the fourth process runs",
 }

@@ -7,7 +7,6 @@ how to run is a failure.
 
 from __future__ import annotations
 
-import ast
 import itertools
 import json
 import re
@@ -25,7 +24,7 @@ import pytest
 from support.harness import free_addrs, wait_settled_at
 from support.locations import ROOT
 from support.polling import TIMEOUT
-from support.running.doc_examples import README, TUTORIAL, Workspace, blocks, directed, patched, three_in, workspace_in
+from support.running.doc_examples import README, TUTORIAL, Workspace, blocks, directed, three_in, workspace_in
 from support.running.processes import Process
 
 
@@ -46,8 +45,6 @@ VARIABLE_OUTPUT = {
 
 
 def normalized(line: str) -> str:
-    if line.startswith("{'"):
-        return str(sorted(ast.literal_eval(line).items()))
     for pattern, replacement in VARIABLE_OUTPUT.items():
         line = re.sub(pattern, replacement, line)
     return line.strip()
@@ -90,7 +87,7 @@ def check_console(workspace: Workspace, directive: str) -> None:
     """Runs each `$` line of a block, and checks that it prints the lines below it."""
     for step in text_of(directive).split("$ ")[1:]:
         command, _, shown = step.partition("\n")
-        if re.search("health|member list|debug entries", command):
+        if re.search("health|member list|debug entries|table scan", command):
             command += " -o table"  # the default in a terminal
         printed = run_until_successful(workspace, command)
         expected = {normalized(line) for line in workspace.adapt(shown).splitlines() if line != "..."}
@@ -252,28 +249,18 @@ def test_each_step_of_the_tutorial_prints_what_it_shows(workspace: Workspace) ->
             assert run_client(workspace, "in a client") == output_of("in a client")
             stop(node)
 
-        check_the_unmarked_command_is_refused(workspace)
-        program.write_text(patched(program.read_text(), text_of("a new version")))
+        program.write_text(program.read_text().replace("    @query", text_of("a new command") + "\n    @query"))
         stack.enter_context(workspace.start("python kv.py 1")).wait_for_line("ProposalTooLarge")
         for node_id, old in enumerate(nodes[1:], 2):
             stop(old)
             stack.enter_context(workspace.start(f"python kv.py {node_id}")).wait_for_line("ProposalTooLarge")
-        check_console(workspace, "activate the version")
+        check_console(workspace, "call the new command")
         check_adding_a_node(workspace)
 
 
 def stop(node: Process) -> None:
     node.interrupt(signal.SIGINT)
     assert node.wait(TIMEOUT) == 0
-
-
-def check_the_unmarked_command_is_refused(workspace: Workspace) -> None:
-    program = workspace.directory / "kv.py"
-    program.write_text(program.read_text().replace("    @query", text_of("a new command") + "\n    @query"))
-    done = workspace.run("python kv.py 1")
-    assert done.returncode == 1
-    for shown in output_of("a new command").split("..."):
-        assert shown.strip() in done.stderr
 
 
 def check_adding_a_node(workspace: Workspace) -> None:

@@ -1,4 +1,4 @@
-"""The commands of docs/maintain.md for backups and recovery, run as written, but with free ports: on a cluster of
+"""The commands of docs/maintain.md for data, backups and recovery, run as written, but with free ports: on a cluster of
 processes that are stopped and killed."""
 
 from __future__ import annotations
@@ -7,6 +7,8 @@ import json
 import re
 import shutil
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -34,20 +36,99 @@ def put(workspace: Workspace, key: str, value: str) -> None:
 
 
 def test_a_backup_brings_back_the_data_of_its_moment(workspace: Workspace) -> None:
-    with three_in(workspace) as nodes:
+    with three_until_stopped(workspace):
         put(workspace, "colour", "red")
         run(workspace, code_of("while the nodes run"))
         run(workspace, code_of("check a running node's directory"))
         put(workspace, "colour", "blue")
-        for node in nodes:
-            node.interrupt(signal.SIGINT)
-        for node in nodes:
-            assert node.wait(TIMEOUT) == 0
     (backup,) = workspace.directory.glob("cluster-*.snapshot")
     backup.rename(workspace.directory / "cluster.snapshot")
     run(workspace, code_of("after all nodes have ended"))
     with three_in(workspace) as nodes:
         assert "'colour': 'red'" in nodes[0].text()
+
+
+def contents(workspace: Workspace) -> dict[str, str]:
+    return json.loads(run(workspace, f"raftify_cli call --timeout {TIMEOUT} 127.0.0.1:7001 contents"))
+
+
+@pytest.mark.deep
+def test_rows_are_shown_repaired_and_brought_back_from_a_backup(workspace: Workspace) -> None:
+    with three_in(workspace):
+        put(workspace, "colour", "red")
+        before = contents(workspace)
+        run(workspace, "raftify_cli snapshot save 127.0.0.1:7001 cluster.snapshot")
+        assert run(workspace, code_of("look at the data")).count("was here") == 1 + 3
+
+        run(workspace, code_of("repair a row"))
+        assert contents(workspace) == {"colour": "green", "node-1": "was here", "node-2": "was here"}
+
+        put(workspace, "shape", "round")
+        run(workspace, code_of("export and import"))
+        assert contents(workspace) == {**before, "shape": "round"}
+    assert "green" in (workspace.directory / "all.jsonl").read_text()
+
+
+SECRET = "a-value-that-must-be-erased"
+
+#: Overwrites the secret, gets it as the result, and exits without closing its session.
+CRASHING_CLIENT = f"""
+import os
+from kv import NODES, Store
+from raftify_ffi import connect_blocking
+
+client = connect_blocking(*NODES.values())
+client.within({TIMEOUT}).call(Store.put, "secret", "erased")
+os._exit(0)
+"""
+
+
+@contextmanager
+def three_until_stopped(workspace: Workspace) -> Iterator[None]:
+    with three_in(workspace) as nodes:
+        yield
+        for node in nodes:
+            node.interrupt(signal.SIGINT)
+        for node in nodes:
+            assert node.wait(TIMEOUT) == 0
+
+
+def has_secret(path: Path) -> bool:
+    files = [file for file in (path, *path.rglob("*")) if file.is_file()]
+    assert files
+    return any(SECRET.encode() in file.read_bytes() for file in files)
+
+
+@pytest.mark.deep
+def test_a_restore_erases_a_deleted_value(workspace: Workspace) -> None:
+    with three_until_stopped(workspace):
+        put(workspace, "secret", SECRET)
+        run(workspace, "raftify_cli table delete 127.0.0.1:7001 data secret")
+        run(workspace, "raftify_cli snapshot save 127.0.0.1:7001 cluster.snapshot")
+    assert has_secret(workspace.directory / "logs")
+    assert not has_secret(workspace.directory / "cluster.snapshot")
+
+    run(workspace, code_of("after all nodes have ended"))
+    with three_until_stopped(workspace):
+        assert sorted(contents(workspace)) == ["node-1", "node-2", "node-3"]
+    assert not has_secret(workspace.directory / "logs")
+
+
+@pytest.mark.deep
+def test_an_export_erases_a_value_that_was_returned_to_a_crashed_client(workspace: Workspace) -> None:
+    (workspace.directory / "client.py").write_text(CRASHING_CLIENT)
+    with three_until_stopped(workspace):
+        put(workspace, "secret", SECRET)
+        run(workspace, "python client.py")
+        run(workspace, "raftify_cli snapshot save 127.0.0.1:7001 cluster.snapshot")
+    assert has_secret(workspace.directory / "cluster.snapshot")
+
+    run(workspace, "raftify_cli table export cluster.snapshot --file all.jsonl")
+    shutil.rmtree(workspace.directory / "logs")
+    with three_until_stopped(workspace):
+        run(workspace, "raftify_cli table import 127.0.0.1:7001 all.jsonl --overwrite")
+        assert contents(workspace)["secret"] == "erased"
+    assert not has_secret(workspace.directory / "logs")
 
 
 def test_a_staging_copy_has_the_data_and_leaves_the_original_alone(workspace: Workspace) -> None:
@@ -56,7 +137,7 @@ def test_a_staging_copy_has_the_data_and_leaves_the_original_alone(workspace: Wo
         run(workspace, code_of("beside the running cluster"))
         program = (workspace.directory / "kv.py").read_text()
         nodes = workspace.with_free_ports('NODES = {1: "127.0.0.1:7004"}')
-        program = re.sub("NODES = .*", nodes, program).replace("Config(", 'Config(log_dir="staging", ')
+        program = re.sub("NODES = .*", nodes, program).replace('log_dir="logs"', 'log_dir="staging"')
         (workspace.directory / "staging_kv.py").write_text(program)
         with workspace.start("python staging_kv.py 1") as staging:
             staging.wait_for_line("'colour': 'red'")
