@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from support.running.doc_examples import workspace_in
+from support.running.cli_runner import environment_with_scripts
 from support.running.processes import free_ports, run_command
 
 PROGRAM = """
@@ -26,8 +26,17 @@ if traced:
     provider.add_span_processor(SimpleSpanProcessor(spans))
     trace.set_tracer_provider(provider)
 
-from kv import Store
-from raftify_ffi import ApplyError, Config, Raft, RaftError, RaftServiceClient
+from raftify_ffi import ApplyError, Config, Raft, RaftError, RaftServiceClient, Replicated, command
+
+class Store(Replicated):  # deterministic, so that invalid commands are committed and applied too
+    data: dict[str, str]
+
+    def __init__(self) -> None:
+        self.data = {}
+
+    @command
+    def put(self, key: str, value: str) -> None:
+        self.data[key] = value
 
 async def main():
     host, port = sys.argv[1].split(":")
@@ -69,10 +78,9 @@ asyncio.run(main())
 
 
 def run(directory: Path, mode: str) -> Any:
-    workspace = workspace_in(directory)
     (directory / "program.py").write_text(PROGRAM)
     command = [sys.executable, "program.py", f"127.0.0.1:{free_ports(1)[0]}", mode]
-    done = run_command(command, directory, workspace.environment())
+    done = run_command(command, directory, environment_with_scripts())
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout.splitlines()[-1])
 
