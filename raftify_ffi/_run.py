@@ -12,13 +12,13 @@ from ._ffi.logs import NodeLog, raft_log, shown_on_stderr
 from ._model.address import checked_node_id
 from ._model.config import Config
 from ._model.events import RoleChanged
+from ._model.migration_needed import MigrationNeeded
 from ._model.native_config import invalid
 from ._model.peers import Peers, checked_peers
 from ._model.status import Role
 from ._node.raft import Raft
 from ._node.signals import EndSignals
 from ._node.wait_reason import awaited
-from ._replicated.api.nodes import MigrationNeeded
 from ._util.escape import escape
 
 S = TypeVar("S")

@@ -1,7 +1,7 @@
 """What runs a class, for nodes and the testing tools."""
 
 from ..admin.reads import answer_admin_query
-from ..datastore.advice import MigrationNeeded, short_advice
+from ..datastore.advice import short_advice
 from ..datastore.batch import Rejection
 from ..datastore.digests import stored_values
 from ..datastore.machine import DatastoreMachine, new_machine
@@ -26,7 +26,6 @@ __all__ = [
     "LoggedActivation",
     "Machine",
     "MachineHost",
-    "MigrationNeeded",
     "OwnSchema",
     "Rejection",
     "ReplayChecks",

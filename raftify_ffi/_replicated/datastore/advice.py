@@ -7,16 +7,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from ..._errors import WrongDirectory
+from ..._model.migration_needed import MigrationNeeded
 from ..definition.interface import Interface
 from .merging import Difference, Edit
 from .migration_source import PLACEHOLDER, class_line, migration_source
 from .schema import Schema
 
 _MAX_LISTED: Final = 5
-
-
-class MigrationNeeded(WrongDirectory):
-    """Its message contains source code, so it must be printed with its line breaks."""
 
 
 def _listed(differences: list[Difference]) -> str:
