@@ -57,6 +57,8 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
             )
     if has_upgrade(cls):
         return
+    if new.is_datastore and _may_have_been_edited(old, new):
+        return  # `preflight.obstacles` blocks the activation, if that is still to come
     old_name = f"{before.__module__}.{before.__name__}" if before.__name__ == cls.__name__ else before.__name__
     had = old.described()["fields"]
     missing = carry_over_of(old, new).missing
@@ -67,6 +69,13 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
                 f"{cls.__name__}.{name} is {text}, but {was_there} {old_name}; define "
                 f"`def upgrade(self, old: {old_name}) -> None:`, and set `self.{name.partition('.')[0]}` in it"
             )
+
+
+def _may_have_been_edited(old: Interface, new: Interface) -> bool:
+    """Whether a datastore may differ from its `before=` class by edits that need only a restart once it is active."""
+    old_names = old.layout.attributes
+    has_only_additions = old_names <= new.layout.attributes and old_names.isdisjoint(carry_over_of(old, new).missing)
+    return has_only_additions or bool(new.cls.__raftify_retired__)
 
 
 def carry_over_of(old: Interface, new: Interface) -> CarryOver:

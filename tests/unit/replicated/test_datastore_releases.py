@@ -321,3 +321,29 @@ def test_a_marked_alarm_handler_cannot_be_called():
 
     with pytest.raises(ApplyError, match="handles alarms"):
         Pair(Desk).call(Desk.on_alarm, "x")
+
+
+@pytest.mark.parametrize("base", [Replicated, Datastore])
+@pytest.mark.parametrize("retired", [[], ["signups"]])
+async def test_a_class_that_keeps_before_gains_a_table_with_a_restart(base, retired):
+    first = release(int, ["signups"], base=base)
+    second = release(int, ["signups"], version=2, before=first)
+    pair = Pair(first)
+    await pair.restart(second)
+    await pair.upgrade(2)
+    pair.call(second.put, "ann", 1)
+
+    class Desk(Datastore, version=2, before=first, retired=retired):
+        users: Table[str, int]
+        notes: Table[str, str]
+        if not retired:
+            signups: int = 0
+
+        @command
+        def note(self, name: str) -> None:
+            self.notes[name] = str(self.users[name])
+
+    await pair.restart(Desk)
+    pair.call(Desk.note, "ann")
+    assert pair.state.notes == {"ann": "1"}
+    assert "Desk.notes cannot be carried over; define `def upgrade" in pair.leader.facts.obstacles[2]
