@@ -17,7 +17,7 @@
   the fields that a release does not declare. `older_changes.py` and `encoded_value.py`: tell it what a command reads and
   writes. `unknown_value.py`: the errors.
 - `constraints.py`: the values that break a tighter constraint. `field_checks.py`: the check of an assigned field.
-  `encoders.py`: defaults that only a class holds, and enums with `_missing_`.
+  `class_defaults.py`: defaults that only a class holds. `encoders.py`: writes those, and checks enums with `_missing_`.
 - `indexes/`: the indexes of tables. `index_building.py`: builds them for a node's contents.
 - `versions.py`: the hashes of versions. `migration.py`: stores the result of a migration.
 - `binding.py`: lets the application's object read that state, and rejects writes outside of commands.
