@@ -95,6 +95,7 @@ class Opening:
             "prepare": prepare if store.format >= PREPARE_FORMAT else "never",
             "renewal_prefixes": ",".join(prefix.hex() for prefix in store.facts.renewal_prefixes),
             "reserved_prefix": store.reserved_prefix.hex(),
+            "admin_prefix": store.admin_prefix.hex(),
         }
         settings.setdefault("max_buffer_bytes", plan.buffers_for(settings))
 

@@ -210,6 +210,8 @@ class Store(ABC):
     format: int = 1
     #: Only members may propose commands that start with these bytes. Empty if no commands are reserved.
     reserved_prefix: bytes = b""
+    #: A client needs the admin role for commands and queries that start with these bytes. Empty if it needs that for none.
+    admin_prefix: bytes = b""
     #: Whether the store persists its own state. Otherwise it starts empty.
     is_durable = False
     answers_queries = True

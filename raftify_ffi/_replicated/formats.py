@@ -25,8 +25,9 @@ NEWEST_FORMAT: Final = 9
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
 INTERNAL_PREFIX: Final = b"\xc1raftify"
-#: Precedes a call that reads or changes stored rows directly (`admin/`).
-ADMIN_PREFIX: Final = b"\xc1admin"
+#: Precedes a call that reads or changes stored rows directly (`admin/`). The engine requires the admin role for it. An
+#: earlier release checks no role, but rejects such a command from any client, because it starts with `INTERNAL_PREFIX`.
+ADMIN_PREFIX: Final = INTERNAL_PREFIX + b"admin"
 
 # Each constant below is the first format with one behaviour. Old entries replay by them, so never change a released one.
 

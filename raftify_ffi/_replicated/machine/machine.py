@@ -37,7 +37,7 @@ from ..definition.signature import Signature, wrong_call
 from ..definition.transactions import transactions_of
 from ..definition.upgrades import check_marks
 from ..digest.passes import DIGEST_VERSION, ClassDigests
-from ..formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
+from ..formats import ADMIN_PREFIX, INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
 from ..index_gaps import MIN_GAP, IndexGap, merged
 from ..size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from ..snapshot.chunks import ROW
@@ -72,6 +72,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     facts: ClassFacts
     reserved_prefix = INTERNAL_PREFIX
+    admin_prefix = ADMIN_PREFIX
     queries_on_thread = True
     digest_version = DIGEST_VERSION
     in_memory = True

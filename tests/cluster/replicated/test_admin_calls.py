@@ -23,7 +23,7 @@ from raftify_ffi import (
 from support.harness import nodes_in_one_loop, one_node
 from support.polling import TIMEOUT, until
 
-PREFIX = b"\xc1admin"
+PREFIX = b"\xc1raftifyadmin"
 
 
 @dataclass
