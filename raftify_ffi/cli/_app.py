@@ -196,10 +196,11 @@ def _usage_hint(error: click.UsageError) -> str:
     if context is None:
         return ""
     text = error.format_message()
+    command = context.command_path.removeprefix(f"{PROGRAM} ")
     if isinstance(error, click.NoSuchOption) and error.option_name in _cluster.TLS_OPTIONS:
-        return f"; put it before the command: {PROGRAM} {error.option_name} FILE {context.info_name} …"
+        return f"; put it before the command: {PROGRAM} {error.option_name} FILE {command} …"
     if isinstance(error, click.NoSuchOption) and error.option_name == "--tls-require-role":
-        return f"; put it before the command: {PROGRAM} {error.option_name} {context.info_name} …"
+        return f"; put it before the command: {PROGRAM} {error.option_name} {command} …"
     if isinstance(error, click.MissingParameter):
         return _endpoints.hint(context.find_root().obj, error)
     if isinstance(context.command, click.Group):

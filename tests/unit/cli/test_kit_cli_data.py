@@ -137,6 +137,8 @@ async def test_a_node_that_does_not_know_a_query_yet_is_named_as_older(
         (("queue", "show", "ADDR", "mail", "more"), "Got unexpected extra argument (more) (see"),
         (("leader", "ADDR"), "available commands: show, transfer"),
         (("status", "--tls-cert", "a.pem", "ADDR"), "put it before the command: raftify_cli --tls-cert FILE status"),
+        (("table", "list", "ADDR", "--tls-cert", "a.pem"), "raftify_cli --tls-cert FILE table list"),
+        (("member", "list", "ADDR", "--tls-require-role"), "raftify_cli --tls-require-role member list"),
     ],
     ids=" ".join,
 )
