@@ -13,7 +13,7 @@ from itertools import takewhile
 from typing import IO, Any, Final, NamedTuple
 
 from .._errors import Refused
-from .._replicated.api.inspection import InvalidValue, MalformedJson, at, parse_json
+from .._replicated.api.inspection import InvalidValue, MalformedJson, UnknownField, at, parse_json
 from . import _json_lines, _progress, _render, _table_sources
 from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
 from ._table_output import counted, progress_bar
@@ -24,6 +24,10 @@ from ._temporary import temporary_directory
 _BATCH_ROWS: Final = 500
 _BATCH_BYTES: Final = 256 << 10
 _LINE_FORMS: Final = '{"table": …, "key": …, "value": …} or {"field": …, "value": …}'
+#: An export has everything that is stored, but a new cluster has only what its class declares.
+_UNKNOWN_NAME_ADVICE: Final = (
+    "If your class has retired it, remove it from the file, or import into a release that still declares it"
+)
 
 
 class _Write(NamedTuple):
@@ -105,10 +109,13 @@ class _Plan:
             return self._encoded(parse_json(text))
         except MalformedJson as error:
             problem = f"{error.reason}; each line must be {_LINE_FORMS}"
+        except UnknownField as error:
+            problem = f"{_with_path(error)}. {_UNKNOWN_NAME_ADVICE}"
         except InvalidValue as error:
-            problem = f"{error.path.removeprefix('.')}: {error.reason}" if error.path else error.reason
-        except InvalidUsage as error:
-            problem = error.message
+            problem = _with_path(error)
+        except InvalidUsage as error:  # the cluster has no such table or field
+            separator = "" if error.message.endswith("?") else "."
+            problem = f"{error.message}{separator} {_UNKNOWN_NAME_ADVICE}"
         raise InvalidUsage(f"{self._name}, line {self.last_line}: {problem} (nothing was imported)")
 
     def _encoded(self, line: Any) -> _Write:
@@ -126,6 +133,10 @@ class _Plan:
 
         key = at("key", field.key.from_json, line["key"]) if field.is_table else None
         return _Write(self.last_line, field.name, key, at("value", field.value.from_json, line["value"]))
+
+
+def _with_path(error: InvalidValue) -> str:
+    return f"{error.path.removeprefix('.')}: {error.reason}" if error.path else error.reason
 
 
 def _spooled(spool: IO[bytes], count: int) -> Iterator[_Write]:

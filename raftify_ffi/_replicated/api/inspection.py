@@ -1,7 +1,7 @@
 """Reading a state without its class, and the JSON form of its values."""
 
 from ..inspection.json_form import JsonForm, json_form
-from ..inspection.json_text import InvalidValue, MalformedJson, at, json_line, parse_json
+from ..inspection.json_text import InvalidValue, MalformedJson, UnknownField, at, json_line, parse_json
 from ..inspection.logged_entries import (
     Fields,
     changes_as_json,
@@ -23,6 +23,7 @@ __all__ = [
     "Row",
     "StoredField",
     "StoredState",
+    "UnknownField",
     "at",
     "changes_as_json",
     "datastore_entry",

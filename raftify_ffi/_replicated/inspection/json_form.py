@@ -18,7 +18,7 @@ from ..codec.json_type import MAX_DEPTH
 from ..codec.model_marks import DEFAULTS_KEY, GENERIC_KEY
 from ..datastore.schema import NONE, RECORD, VALUES, VARIABLE_TUPLE, Member, type_text
 from .json_scalars import TEXT_FORMS, Choices, DecimalNumber, Float, Int, MemberForm, WholeNumber
-from .json_text import InvalidValue, at, quoted
+from .json_text import InvalidValue, UnknownField, at, quoted
 from .untyped import decode_untyped
 
 _encode: Final = msgpack.Encoder().encode
@@ -296,7 +296,7 @@ class _Record(MemberForm):
         return list(names)
 
     def _reject_field(self, _value: Any) -> None:
-        raise InvalidValue(f"there is no such field; the fields are {', '.join(self._fields)}")
+        raise UnknownField(f"there is no such field; the fields are {', '.join(self._fields)}")
 
     def _default_of(self, name: str) -> Raw:
         if name not in self._defaults:

@@ -31,6 +31,10 @@ class MalformedJson(InvalidValue):
     pass
 
 
+class UnknownField(InvalidValue):
+    pass
+
+
 def at(step: str | int, convert: Callable[[Any], Any], value: Any) -> Any:
     """Converts a field or an item, and adds its name or number to the path of an error."""
     try:

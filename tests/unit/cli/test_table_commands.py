@@ -243,3 +243,19 @@ async def test_a_deterministic_class_is_read_but_not_written(tmp_path):
         assert answer(await cli("get", "shelves.books", "Odes", "--at", "crime"))["value"] == 5
         assert "--at KEY" in failure(await cli("get", "shelves.books", "Odes"), ExitCode.USAGE)
         assert "not a datastore" in failure(await cli("set", "loans", "7", "bob"), ExitCode.REJECTED)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        {"field": "visitors", "value": 0},
+        {"table": "old_users", "key": "ann", "value": 1},
+        {"table": "users", "key": "ann", "value": {**ANN, "nick": "annie"}},
+    ],
+    ids=["field", "table", "field of a record"],
+)
+async def test_import_says_what_to_do_with_a_retired_value(cli, line):
+    done = await cli("import - --overwrite", json.dumps(line).encode())
+
+    assert done.returncode == ExitCode.USAGE
+    assert "If your class has retired it, remove it from the file" in done.stderr
