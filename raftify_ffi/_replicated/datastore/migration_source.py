@@ -11,18 +11,34 @@ import math
 import sys
 import typing
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec import inspect as seen
 from msgspec import msgpack
 
+from ..codec.compare import is_frozen
 from ..codec.records import class_of
 from ..codec.type_info import ModelType, bare
 from ..codec.type_text import SCALARS
 from ..definition.interface import Interface
+from ..table.index_markers import Index
 from ..versions.declarations import declarations_of
+from .indexes.values import value_codec
 from .merging import covers
-from .schema import NONE, RECORD, VALUES, VARIABLE_TUPLE, Field, Member, Schema, flattened, members_of, own_schema
+from .row_type import RowType
+from .schema import (
+    NONE,
+    RECORD,
+    TABLE,
+    VALUES,
+    VARIABLE_TUPLE,
+    Field,
+    Member,
+    Schema,
+    flattened,
+    members_of,
+    own_schema,
+)
 
 #: Stands for a value that only the developer can supply.
 PLACEHOLDER: Final = "..."
@@ -31,6 +47,8 @@ PLACEHOLDER: Final = "..."
 _TYPING: Final = "typing" if sys.version_info >= (3, 11) else "typing_extensions"
 _INDENT: Final = "    "
 _COLLECTIONS: Final = {"list": "list", "set": "set", "frozenset": "frozenset", VARIABLE_TUPLE: "tuple"}
+#: The containers whose first type must be hashable.
+_KEYED: Final = (TABLE, "dict", "set", "frozenset")
 #: The scalars that each of these types takes as its argument.
 _CASTS: Final = {
     "str": ("int", "float", "Decimal", "UUID", "date", "time", "datetime", VALUES),
@@ -75,10 +93,12 @@ class _Writer:
         interface = self._interface
         before = f"{interface.cls.__name__}{self._suffix}"
         version = f", version={interface.version}" if interface.version > 1 else ""
+        old_fields = [self._old_field(field) for field in self._old.values()]
         old_class = _block(
             f"class {before}(Datastore, name={_literal(interface.name)}{version}):",
             "# Copy the previous commands and queries here, or calls will fail until the activation.",
-            *([self._old_field(field) for field in self._old.values()] or ["pass"]),
+            *[f"# In them, use the old records: {', '.join(self._records)}."] * bool(self._records),
+            *(old_fields or ["pass"]),
         )
 
         statements = [line for field in self._new.values() for line in self._assignment(field)]
@@ -101,40 +121,85 @@ class _Writer:
     # ---- the old types -----------------------------------------------------------------------------------------------
 
     def _old_field(self, field: Field) -> str:
-        written = self._declarations.get(f"{self._interface.name}.{field.name}")
-        if written and self._is_unchanged(field.name):
-            return written
-
         target = next((name for name, source in self._sources.items() if source == field.name), None)
         own = None if target is None else self._own_type(target)
-        if not field.is_table:
-            return _declaration(field.name, self._old_type(field.type, own), _default_text(field, own))
-        return f"{field.name}: Table[{', '.join(self._old_items(field.type[0], own))}]"
+        default = _default_text(field, own)
 
-    def _old_type(self, recorded: list[Member], own: seen.Type | None) -> str:
+        written = self._declarations.get(f"{self._interface.name}.{field.name}")
+        if written and self._is_unchanged(field.name):
+            return f"{written} = {default}" if default else written
+        if not field.is_table:
+            return _declaration(field.name, self._old_type(field.type, own, needs_frozen=True), default)
+
+        text = f"Table[{', '.join(self._old_items(field.type[0], own, needs_frozen=False))}]"
+        if target is not None and (indexes := self._old_indexes(field, target)):
+            self._imports |= {"import typing", *(f"from raftify_ffi import {type(one).__name__}" for one in indexes)}
+            text = f"typing.Annotated[{text}, {', '.join(map(repr, indexes))}]"
+        return f"{field.name}: {text}"
+
+    def _old_indexes(self, table: Field, target: str) -> list[Index]:
+        """No indexes are recorded in the schema, so these are the release's own, as far as the old rows can have them."""
+        declared = cast("RowType | None", self._interface.layout.tables.get(target))
+        if declared is None or declared.indexes is None:
+            return []
+        recorded, own = table.type[0].items[1], _items_of(self._own_type(target))[1]
+        if covers(recorded, members_of(own)):
+            return declared.indexes.markers
+
+        indexes = []
+        for marker in declared.indexes.markers:
+            names = [self._old_indexed_name(name, recorded, own) for name in marker.fields]
+            if all(names):
+                indexes.append(type(marker)(*names))
+        return indexes
+
+    def _old_indexed_name(self, attribute: str, recorded: list[Member], own: seen.Type) -> str:
+        """Returns the old name of an indexed field, or `""` if some old rows lack it, or its type cannot be indexed."""
+        own_fields = [field for one in flattened(own) for field in _fields_of(one).values()]
+        name = next(field.encode_name for field in own_fields if field.name == attribute)
+        records = [member for member in recorded if member.kind != NONE]
+        if (counterpart := _counterpart(recorded, own)) is not None:
+            name = self._record_sources(records[0], counterpart).get(name) or ""
+
+        found = [field for record in records for field in record.fields if field.name == name]
+        if not found or len(found) < len(records):
+            return ""
+        try:
+            value_codec([member for field in found for member in field.type])
+        except TypeError:
+            return ""
+        return name
+
+    def _old_type(self, recorded: list[Member], own: seen.Type | None, needs_frozen: bool) -> str:
         if own is not None and covers(recorded, members_of(own)):
             return self._own_text(own)
         members = sorted(recorded, key=lambda member: member.kind == NONE)
-        return " | ".join(self._old_member(member, _counterpart(recorded, own)) for member in members)
+        return " | ".join(self._old_member(member, _counterpart(recorded, own), needs_frozen) for member in members)
 
-    def _old_items(self, member: Member, own: Any) -> list[str]:
-        own_items = _items_of(own)
+    def _old_items(self, member: Member, own: Any, needs_frozen: bool) -> list[str]:
+        own_items: list[Any] = _items_of(own)
         if len(own_items) != len(member.items):
-            return [self._old_type(item, None) for item in member.items]
-        return list(map(self._old_type, member.items, own_items))
+            own_items = [None] * len(member.items)
+        return [
+            self._old_type(item, own_item, needs_frozen or (number == 0 and member.kind in _KEYED))
+            for number, (item, own_item) in enumerate(zip(member.items, own_items, strict=True))
+        ]
 
-    def _old_member(self, member: Member, own: Any) -> str:
+    def _old_member(self, member: Member, own: Any, needs_frozen: bool) -> str:
         if member.kind == RECORD:
-            return self._old_record(member, own)
-        return self._member_text(member, self._old_items(member, own))
+            return self._old_record(member, own, needs_frozen)
+        return self._member_text(member, self._old_items(member, own, needs_frozen))
 
-    def _old_record(self, record: Member, own: Any) -> str:
+    def _old_record(self, record: Member, own: Any, needs_frozen: bool) -> str:
+        """Freezes the record only with a reason, because the previous commands may change it in place."""
         own_fields = _fields_of(own)
+        has_class = hasattr(own, "fields") and not isinstance(own, seen.TypedDictType)
+        frozen = needs_frozen or (has_class and is_frozen(class_of(own)))
         targets = {source: name for name, source in self._record_sources(record, own).items()}
         lines = []
         for field in record.fields:
             own_type = own_fields[targets[field.name]].type if field.name in targets else None
-            text = self._old_type(field.type, own_type)
+            text = self._old_type(field.type, own_type, needs_frozen)
             default = _default_text(field, own_type)
             if field.is_optional and _is_typed_dict(record, own):
                 self._imports.add(f"import {_TYPING}")
@@ -151,25 +216,28 @@ class _Writer:
         names = (f"{stem}{number if number > 1 else ''}{self._suffix}" for number in itertools.count(1))
         while True:
             name = next(names)
-            definition = _block(self._record_line(name, record, own), *(_record_body(record, lines) or ["pass"]))
+            definition = _block(
+                self._record_line(name, record, own, frozen), *(_record_body(record, lines) or ["pass"])
+            )
             if self._records.setdefault(name, definition) == definition:
                 return name
 
-    def _record_line(self, name: str, record: Member, own: Any) -> str:
+    def _record_line(self, name: str, record: Member, own: Any, frozen: bool) -> str:
+        options = ["frozen=True"] * frozen
         if record.is_model:
             self._imports.add("import pydantic")
-            return f"class {name}(pydantic.BaseModel, frozen=True):"
+            return f"class {name}({', '.join(['pydantic.BaseModel', *options])}):"
         if _is_typed_dict(record, own):
             return f"class {name}({_TYPING}.TypedDict):"
         if _is_dataclass(record):
             self._imports.add("import dataclasses")
-            return f"@dataclasses.dataclass(frozen=True)\nclass {name}:"
+            return f"@dataclasses.dataclass{'(frozen=True)' * frozen}\nclass {name}:"
 
         self._imports.add("import msgspec")
-        options = ["frozen=True", *["array_like=True"] * record.is_array]
+        options += ["array_like=True"] * record.is_array
         if record.tag is not None:
             options += [f"tag_field={_literal(record.tag[0])}", f"tag={_literal(record.tag[1])}"]
-        return f"class {name}(msgspec.Struct, {', '.join(options)}):"
+        return f"class {name}({', '.join(['msgspec.Struct', *options])}):"
 
     def _own_text(self, info: seen.Type) -> str:
         texts = []

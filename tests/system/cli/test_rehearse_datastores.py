@@ -100,7 +100,7 @@ def test_the_printed_migration_passes_and_needs_an_activation(data):
         report = answer(rehearse(data, migrated, *arguments.values[0]))
         assert (report["restart_is_enough"], report["version_to_activate"], report["problems"]) == (False, 2, [])
 
-    done = rehearse(data, migrated.replace("    old: int\n", "", 1), "backup")
+    done = rehearse(data, migrated.replace("    old: int = 0\n", "", 1), "backup")
     assert done.returncode == 1
     assert "does not cover the recorded schema" in done.stderr
 

@@ -1,11 +1,13 @@
 """The migration that the error of a refused release prints works when it is pasted."""
 
+import importlib
+import sys
 import textwrap
 
 import pytest
 
-from raftify_ffi import WrongDirectory
-from support.replicated.datastore_sources import load, with_printed_migration
+from raftify_ffi import UniqueViolation, WrongDirectory
+from support.replicated.datastore_sources import HEADER, load, with_printed_migration
 from support.replicated.datastores import Pair
 
 
@@ -195,6 +197,75 @@ async def test_the_printed_migration_also_fits_a_state_from_before_some_addition
     await backup.restart(module.Desk)
     await backup.upgrade(2)
     assert (backup.state.users["a"], backup.state.is_open) == (module.User(name="ann"), True)
+
+
+INDEXES = "from raftify_ffi import Index, Unique\n"
+PREVIOUS_METHODS = """
+    @command
+    def add(self, key: str, mail: str) -> None:
+        self.users[key] = UserV1(mail=mail, age=1)
+
+    @command
+    def grow(self, mail: str) -> int:
+        self.users.by("mail").get(mail).age += 1
+        return self.users.by("age", "mail").count(prefix=(2,))
+"""
+
+
+@pytest.mark.parametrize(
+    "record", ["@dataclass\nclass User:", "class User(pydantic.BaseModel):", "class User(msgspec.Struct, tag='u'):"]
+)
+async def test_the_previous_commands_work_in_the_printed_class(record):
+    records = f"{INDEXES}{record}\n    mail: str\n    age: int\n"
+    old = desk(records, ['users: Annotated[Table[str, User], Unique("mail"), Index("age", "mail")]'])
+    new = old.replace("mail", "email")
+    pair, message = await refusal(old, new)
+
+    source = with_printed_migration(new, message)
+    module = load(source.replace("class Desk(", f"{PREVIOUS_METHODS}\nclass Desk("))
+    await pair.restart(module.Desk)
+    pair.call(module.DeskV1.add, "a", "ann@example.com")
+    with pytest.raises(UniqueViolation):
+        pair.call(module.DeskV1.add, "b", "ann@example.com")
+    assert pair.call(module.DeskV1.grow, "ann@example.com") == 1
+
+    await pair.upgrade(2)
+    assert dict(pair.state.users) == {"a": module.User(email="ann@example.com", age=2)}
+
+
+async def test_the_printed_class_leaves_out_indexes_that_its_rows_cannot_have():
+    user = INDEXES + "@dataclass\nclass User:\n    id: int\n"
+    users = 'users: Annotated[Table[str, User], Unique("id"), Index("tags"), Index("id", "plan")]'
+    new = desk(user + "    tags: str\n    plan: str = ''", [users])
+    pair, message = await refusal(desk(user + "    tags: list[str]", USERS), new)
+
+    assert 'users: typing.Annotated[Table[str, UserV1], Unique("id")]\n' in message
+    await pair.restart(load(with_printed_migration(new, message)).Desk)
+
+
+async def test_the_printed_records_are_frozen_where_they_must_be():
+    pin = "@dataclass(frozen=True)\nclass Pin:\n    at: int\n"
+    fields = ["last: Pin = Pin(0)", "pins: Table[int, set[Pin]]"]
+    new = desk("", ["last: int = 0", "pins: Table[int, int]"])
+    pair, message = await refusal(desk(pin, fields, "self.pins[1] = {Pin(2)}"), new)
+
+    await pair.restart(load(with_printed_migration(new, message)).Desk)
+    assert [one.at for one in pair.state.pins[1]] == [2]
+
+
+async def test_a_declaration_that_is_copied_from_the_source_keeps_its_default(tmp_path, monkeypatch):
+    fields = ["size: Annotated[int, 'as written'] = 3"]
+    pair = Pair(old := load(desk("", [*fields, "count: int = 0"])).Desk)
+    pair.call(old.fill)
+
+    (tmp_path / "desk_in_a_file.py").write_text(HEADER + desk("", [*fields, "total: int = 0"]))
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        with pytest.raises(WrongDirectory) as raised:
+            await pair.restart(importlib.import_module("desk_in_a_file").Desk)
+    finally:
+        del sys.modules["desk_in_a_file"]
+    assert f"{fields[0]}\n" in str(raised.value)
 
 
 async def test_retiring_is_offered_second_and_works_too():
