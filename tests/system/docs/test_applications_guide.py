@@ -56,6 +56,7 @@ from raftify_ffi import *
 errors = [
     Refused(code="not_found"),
     Refused(code="conflict"),
+    Refused(code="raftify.unique_violation"),
     Refused(code="raftify.wrong_call"),
     ResultLost("lost", committed=True),
     Closed("closed", committed=True),
@@ -72,7 +73,7 @@ def test_errors_get_the_statuses_in_the_table(workspace):
     pytest.importorskip("fastapi")
     (workspace.directory / "statuses.py").write_text(STATUSES)
     done = workspace.run("env NODE_ID=1 python statuses.py")
-    assert done.stdout == "404 409 422 202 202 503 504 400 500\n", done.stderr
+    assert done.stdout == "404 409 409 422 202 202 503 504 400 500\n", done.stderr
 
 
 @pytest.mark.prints_traceback("DirectoryInUse")
