@@ -44,7 +44,8 @@ def by_index(directory: str, report: Mapping[str, Any]) -> dict[int, dict[str, A
 
 
 def _command_of(entry: LogEntry) -> bytes:
-    return bytes.fromhex(entry["data"]) if entry["kind"] == "command" else b""
+    """The entries in a directory of raftify 0.1.x have no kind."""
+    return bytes.fromhex(entry["data"]) if entry.get("kind") == "command" else b""
 
 
 class _Types:

@@ -460,6 +460,7 @@ def _outcome(change: RowChange) -> str:
 @_snapshot_only
 @_progress.option
 @_options.timeout_with_help("Timeout for connecting to a cluster.")
+@_options.json_option
 def _export(source: str, tables: Sequence[str], file: str, snapshot_only: bool, timeout: float) -> None:
     """Write the rows of each TABLE as JSON Lines, from one consistent state. Without a TABLE, write all tables and the
     other fields of the class, but not the kit's parts and the alarms.

@@ -36,6 +36,9 @@ def test_every_block_of_deploy_and_maintain_is_run() -> None:
     ]
     assert [block.directive for block in MAINTAIN] == [
         "while the three processes run",
+        "look at the data",
+        "repair a row",
+        "export and import",
         "the new process",
         "while the new process runs",
         "while two of the nodes run",
