@@ -121,8 +121,9 @@ def version_without_migration_text(interface: Interface, active: int, was_datast
 
     undo = "remove `version=`" if active == 1 else f"write `version={active}`"
     return (
-        f"{text} A datastore needs no new version for changed code, or for added tables and fields, so {undo}. For a "
-        f"rename or another change of type, {_migration_outline(interface, active)}"
+        f"{text} If this state predates a migration that you have since removed, use a release that still has it. A "
+        f"datastore needs no new version for changed code, or for added tables and fields, so {undo}. For a rename or "
+        f"another change of type, {_migration_outline(interface, active)}"
     )
 
 
