@@ -192,11 +192,14 @@ async def test_a_directory_that_is_moved_is_reported_until_it_is_back(tmp_path: 
         await raft.propose(b"a=1")
         await raft.snapshot()
         moved = (tmp_path / "node-1").rename(tmp_path / "moved")
-        assert "was deleted or moved" in (await until(lambda: failing(raft)))["files"]
+        # Old snapshots are removed in the background, so the move may make that task fail too.
+        assert "was deleted or moved" in await until(lambda: failing(raft).get("files"))
 
         moved.rename(tmp_path / "node-1")
+        await raft.propose(b"a=2")
         await raft.snapshot()
-        assert not failing(raft)
+        assert "files" not in failing(raft)
+        await until(lambda: not failing(raft))
 
 
 async def test_an_older_segment_that_is_deleted_is_reported_until_the_log_is_compacted(tmp_path: Path) -> None:
