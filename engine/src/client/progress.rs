@@ -140,18 +140,9 @@ impl Progress {
 
     /// Turns the last attempt's result into the result of all attempts.
     pub(super) fn settled(&self, result: Result<Reply>) -> Result<Reply> {
-        result.map_err(|mut error| {
+        result.map_err(|error| {
             self.mark_unsent();
-            let all = error.committed_after(self.earlier());
-            if all != error.committed {
-                let more = match all {
-                    Committed::Yes => "an earlier attempt was applied",
-                    _ => "an earlier attempt may still be applied",
-                };
-                error.message = format!("{}; {more}", error.message);
-                error.committed = all;
-            }
-            error
+            error.after_attempts(self.earlier())
         })
     }
 }

@@ -192,7 +192,7 @@ impl Requests {
 
     /// Handles one failed attempt. Returns `None` if the command will be retried. Otherwise returns the error
     /// for the caller, whose outcome accounts for all attempts.
-    pub(crate) fn attempt_failed(&mut self, request: u64, mut error: Error) -> Option<Error> {
+    pub(crate) fn attempt_failed(&mut self, request: u64, error: Error) -> Option<Error> {
         let Requests { own, pending, .. } = self;
         if own.opening == Some(request) {
             // The next waiting command opens another session, after a pause.
@@ -224,14 +224,6 @@ impl Requests {
             self.retry_session_command(request);
             return None;
         }
-        if all != error.committed {
-            let more = match all {
-                Committed::Yes => "an earlier attempt was applied",
-                _ => "an earlier attempt may still be applied",
-            };
-            error.message = format!("{}; {more}", error.message);
-            error.committed = all;
-        }
-        Some(error)
+        Some(error.after_attempts(command.earlier))
     }
 }

@@ -252,6 +252,19 @@ impl Error {
         }
     }
 
+    /// Returns this error with the outcome of all attempts. If that differs from this attempt's, the message says why.
+    pub fn after_attempts(mut self, earlier: Committed) -> Self {
+        let all = self.committed_after(earlier);
+        if all != self.committed {
+            self.message += match all {
+                Committed::Yes => "; an earlier attempt was applied",
+                _ => "; an earlier attempt may still be applied",
+            };
+            self.committed = all;
+        }
+        self
+    }
+
     /// Whether a retry is safe and useful: the command is definitely not committed, and the cause may be
     /// transient.
     pub fn retryable(&self) -> bool {
