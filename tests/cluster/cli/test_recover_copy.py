@@ -13,13 +13,14 @@ from raftify_ffi import Raft
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import free_addrs, quick_config
 from support.running.cli_runner import raftify_cli
+from support.running.directories import copy_running
 from support.state_machines.stores import KeyValue
 
 
 def copy(tmp_path: Path, part: str, into: str = "copy") -> None:
     source, target = tmp_path / "live/node-1" / part, tmp_path / into / "node-1" / part
     if source.is_dir():
-        shutil.copytree(source, target, ignore=shutil.ignore_patterns("lock", "*.new"))
+        copy_running(source, target, "lock", "*.new")
     else:
         shutil.copy(source, target)
 

@@ -14,6 +14,7 @@ import pytest
 from raftify_ffi import CorruptData, Raft, RaftConfig, RaftError, RaftServiceClient
 from support.harness import free_addrs, quick_config, wait_settled
 from support.polling import TIMEOUT, until
+from support.running.directories import copy_running
 from support.state_machines.stores import KeyValue
 
 Node = Raft[KeyValue]
@@ -41,7 +42,7 @@ class Site:
         await wait_settled(list(self.live.values()))
 
     def copy(self) -> None:
-        shutil.copytree(self.root / "live", self.root / "copy", ignore=shutil.ignore_patterns("lock"))
+        copy_running(self.root / "live", self.root / "copy", "lock")
 
     async def start(
         self, folder: str, node_id: int, addr: str, peers: Mapping[int, str] | None, **settings: Any

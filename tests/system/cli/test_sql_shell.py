@@ -27,6 +27,7 @@ from raftify_ffi.cli import _app, _sql_dumps
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import ProcessCluster, free_addrs, one_node, serve
 from support.plugins.skips import need
+from support.running.directories import copy_running
 from support.running.processes import CLI, Process
 from support.running.terminals import in_terminal
 from support.sql.dbapi_connections import drop_all
@@ -415,8 +416,8 @@ def test_serve_rejects_the_directory_of_the_other_kind_of_node(
 ) -> None:
     assert _app.execute(["serve", "--peers", f"1={addr}", "--log-dir", str(node_directory / "logs")]) == ExitCode.USAGE
     assert "add --sql" in capsys.readouterr().err
-    # A log without its database file. The node may rename the segment that it is preparing during the copy.
-    shutil.copytree(node_directory / "logs" / "node-1", tmp_path / "node-1", ignore=shutil.ignore_patterns("*.new"))
+    # A log without its database file.
+    copy_running(node_directory / "logs" / "node-1", tmp_path / "node-1")
     assert _app.execute(["serve", "--peers", f"1={addr}", "--log-dir", str(tmp_path)]) == ExitCode.USAGE
     assert "add --sql" in capsys.readouterr().err
 

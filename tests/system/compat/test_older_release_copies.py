@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ from support.compat.older_releases import older_environment
 from support.harness import ProcessCluster, free_addrs, peer_list, serve
 from support.polling import TIMEOUT, eventually
 from support.running.child_environment import environment
+from support.running.directories import copy_running
 from support.running.processes import CLI, Process
 
 pytestmark = pytest.mark.deep
@@ -24,7 +24,7 @@ def test_a_copy_is_refused_and_a_move_works_if_one_side_is_older(tmp_path: Path,
         node = cluster.followers()[0]
         (addr,) = free_addrs(1)
         peers = peer_list({**cluster.addrs, node.id: addr})
-        shutil.copytree(tmp_path / "logs", tmp_path / "copy" / "logs")
+        copy_running(tmp_path / "logs", tmp_path / "copy" / "logs")
         with Process([*CLI, "serve", "--id", str(node.id), "--peers", peers], tmp_path / "copy", of_copy) as copy:
             copy.wait_for_output("raftify_cli snapshot restore")
             if older == "members":
@@ -57,7 +57,7 @@ def test_the_old_directory_of_a_moved_node_stops_if_one_side_is_older(tmp_path: 
         node, other = cluster.followers()
         old_peers = peer_list(cluster.addrs)
         node.stop()
-        shutil.copytree(tmp_path / "logs", tmp_path / "old" / "logs")
+        copy_running(tmp_path / "logs", tmp_path / "old" / "logs")
         (addr,) = free_addrs(1)
         node.addr = cluster.addrs[node.id] = addr
         node.start()

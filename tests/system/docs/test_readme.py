@@ -24,6 +24,7 @@ import pytest
 from support.harness import free_addrs, wait_settled_at
 from support.locations import ROOT
 from support.polling import TIMEOUT
+from support.running.directories import copy_running
 from support.running.doc_examples import README, TUTORIAL, Workspace, blocks, directed, three_in, workspace_in
 from support.running.processes import Process
 
@@ -145,7 +146,7 @@ def test_the_counter_keeps_its_own_count_beside_a_running_copy_of_its_directorie
         for node in nodes:
             next_count(node)
         workspace.wait_settled(1, 2, 3)
-        shutil.copytree(workspace.directory / "counter-data", staging.directory / "counter-data")
+        copy_running(workspace.directory / "counter-data", staging.directory / "counter-data")
         copies = [stack.enter_context(staging.start(f"python counter.py {node_id}")) for node_id in "123"]
         assert all(next_count(copy) > 1_000_000 for copy in copies)
         staging.wait_settled(1, 2, 3)

@@ -23,6 +23,7 @@ from raftify_ffi import (
 from support.faults.driven_nodes import cluster_of
 from support.harness import free_addrs, one_node, quick_config
 from support.polling import TIMEOUT, until
+from support.running.directories import copy_running
 from support.state_machines.stores import KeyValue
 
 
@@ -205,8 +206,7 @@ async def test_a_program_that_copies_its_directory_lets_no_other_into_it(tmp_pat
     """POSIX releases a process's lock when the process closes any descriptor of the file."""
     async with one_node(tmp_path, KeyValue()) as raft:
         await raft.propose(b"a=1")
-        # The node may rename the segment that it is preparing during the copy.
-        shutil.copytree(tmp_path / "node-1", tmp_path / "backup", ignore=shutil.ignore_patterns("*.new"))
+        copy_running(tmp_path / "node-1", tmp_path / "backup")
         # The probe must not take the lock, because that would stop the node, as in the next test.
         probe = "import os, sys; os.lockf(os.open(sys.argv[1], os.O_RDWR), os.F_TEST, 0)"
         command = [sys.executable, "-c", probe, tmp_path / "node-1" / "lock"]
