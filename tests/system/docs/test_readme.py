@@ -146,7 +146,12 @@ def test_the_counter_keeps_its_own_count_beside_a_running_copy_of_its_directorie
         for node in nodes:
             next_count(node)
         workspace.wait_settled(1, 2, 3)
+        # As in a snapshot of a disk, nothing is written during the copy.
+        for node in nodes:
+            node.pause()
         copy_running(workspace.directory / "counter-data", staging.directory / "counter-data")
+        for node in nodes:
+            node.resume()
         copies = [stack.enter_context(staging.start(f"python counter.py {node_id}")) for node_id in "123"]
         assert all(next_count(copy) > 1_000_000 for copy in copies)
         staging.wait_settled(1, 2, 3)
