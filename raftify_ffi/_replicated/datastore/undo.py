@@ -107,7 +107,7 @@ class UndoLog:
                 if writes.rows.observer is not None:
                     observers.add(writes.rows.observer)
 
-            for observer in observers:  # only now, because most writes have cancelled out
+            for observer in observers:  # here, so that a failure stops the node
                 observer.flush()
         except Exception as error:
             raise LocalFault(f"cannot undo {writes.where}: {error!r}") from error

@@ -52,11 +52,6 @@ def entry_size(key_length: int, value_length: int) -> int:
     return int(_PAGE_FACTOR * (inline + len(_LARGE))) + key_length + value_length + _LARGE_OVERHEAD_BYTES
 
 
-def inline_size(key: bytes, value: bytes) -> float:
-    """Returns exactly what an entry adds to the size of a table, if its value is short and needs no escapes."""
-    return _PAGE_FACTOR * (len(_START) + len(key) + key.count(0) + len(_VALUE) + len(value))
-
-
 class WriteObserver(Protocol):
     """Keeps data that is derived from a table's entries, such as an index."""
 

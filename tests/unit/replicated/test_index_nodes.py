@@ -120,15 +120,6 @@ def test_an_unchanged_value_touches_no_index(record):
     assert index.write_count == before
 
 
-def test_a_batch_without_lookups_touches_no_index():
-    pair = Pair(Indexed)
-    pair.call(Plain.put, 1, "ann")
-    indexes = pair.leader.state.users._data.observer.accounts()
-    before = [index.write_count for index in indexes]
-    pair.prepare(pair.encode(Plain.put, 2, "bob"), pair.encode(Plain.put, 1, "cy"), pair.encode(Plain.remove, 2))
-    assert [index.write_count for index in indexes] == before
-
-
 def test_an_alarm_handler_looks_rows_up_and_is_undone_for_a_duplicate():
     pair = Pair(Indexed)
     pair.call(Plain.fill, 2)

@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ...codec.zones import MissingZone
-from ...table.byte_table import ByteTable, inline_size
+from ...table.byte_table import ByteTable
 from .row_reader import ROW_ERRORS, RowReader
 
 _ROWS_PER_STEP: Final = 64
@@ -17,7 +17,6 @@ _MAX_LISTED_WRITES: Final = 4096
 _UNKNOWN_VALUE: Final = "it has a value that this release's type lacks"
 
 _size_of: Final = attrgetter("size")
-_duplicates_of: Final = attrgetter("duplicates")
 
 #: A key, its old row and its new one. None stands for a missing row.
 _Write = tuple[bytes, bytes | None, bytes | None]
@@ -114,7 +113,7 @@ class IndexEntries:
 class TableIndexes:
     """The indexes of one table, as the `WriteObserver` of its rows. Use `attach_indexes` to create them.
 
-    Writes are only listed until `flush`. So the writes that the leader undoes after a batch rarely reach an index.
+    Writes are only listed until `flush`, which must precede every read of an index.
     """
 
     def __init__(self, definitions: Iterable[IndexDefinition]) -> None:
@@ -126,13 +125,6 @@ class TableIndexes:
         #: The writes of the running flush. They stay here if an exception, such as `RecursionError`, interrupts it.
         self._flushing: list[_Write] = []
 
-        #: What the first `_previewed` writes will do: the bytes that they add, the unique values that they give to rows,
-        #: and whether any of those may be taken.
-        self._previewed = 0
-        self._growth = 0.0
-        self._given: set[tuple[IndexEntries, bytes]] = set()
-        self._may_add_duplicate = False
-
     def accounts(self) -> list[ByteTable]:
         return self._accounts
 
@@ -142,8 +134,7 @@ class TableIndexes:
             self.flush()
 
     def after_reset(self, rows: ByteTable) -> None:
-        self._flushing = []
-        self._forget_writes()
+        self._writes, self._flushing = [], []
         for index in self._indexes:
             for _ in index.build(rows):
                 pass
@@ -167,7 +158,7 @@ class TableIndexes:
 
         if writes := self._writes:
             self._flushing = writes if len(writes) == 1 else _combined(writes)
-            self._forget_writes()
+            self._writes = []
             self._finish_flush()
 
     def _finish_flush(self) -> None:
@@ -176,55 +167,18 @@ class TableIndexes:
                 index.update(key, old, new)
         self._flushing = []
 
-    def _forget_writes(self) -> None:
-        self._writes = []
-        if self._previewed:
-            self._previewed, self._growth, self._given, self._may_add_duplicate = 0, 0.0, set(), False
-
-    # ---- what a flush would do ---------------------------------------------------------------------------------------
+    # ---- reading -----------------------------------------------------------------------------------------------------
 
     @property
     def size(self) -> float:
-        if self._flushing or self._previewed < len(self._writes):
-            self._preview()
+        self.flush()
         total: float = sum(map(_size_of, self._accounts))
-        return total + self._growth
+        return total
 
     def with_duplicates(self) -> list[IndexEntries]:
-        """Returns the unique indexes that have duplicates. It flushes only if there may be any."""
-        self._preview()
-        if not self._may_add_duplicate and not any(map(_duplicates_of, self._indexes)):
-            return []
+        """Returns the unique indexes that have duplicates."""
         self.flush()
         return [index for index in self._indexes if index.duplicates]
-
-    def _preview(self) -> None:
-        if self._flushing:
-            self.flush()
-
-        for key, old, new in self._writes[self._previewed :]:
-            growth = 0.0
-            for index in self._indexes:
-                growth += self._preview_write(index, key, old, new)
-            self._growth += growth
-            self._previewed += 1
-
-    def _preview_write(self, index: IndexEntries, key: bytes, old: bytes | None, new: bytes | None) -> float:
-        """Returns the bytes that it adds to the index."""
-        growth, key_length = 0.0, b"%d" % len(key)
-        if old is not None:
-            if new is not None and index.definition.reader.have_same_values(old, new):
-                return 0.0
-            value, _ = index.value_of(old)
-            growth = 0.0 if value is None else -inline_size(value + key, key_length)
-
-        value, is_unique = index.value_of(new)
-        if value is None:
-            return growth
-        if is_unique:
-            self._may_add_duplicate |= (index, value) in self._given or index.entries.find_prefix(value) is not None
-            self._given.add((index, value))
-        return growth + inline_size(value + key, key_length)
 
 
 def _combined(writes: list[_Write]) -> list[_Write]:
