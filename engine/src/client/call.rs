@@ -65,7 +65,7 @@ impl ClientCall<'_> {
     }
 
     /// Whether the node was removed, usually by this very change, before it could report the outcome. A change names
-    /// goals, so another member skips those that are reached, and waits for the rest.
+    /// goals, so another member skips the goals that are met, and waits for the rest.
     fn is_interrupted_change(&self, error: &Error) -> bool {
         error.code == ErrorCode::Removed && matches!(self, ClientCall::CountsEachTime(Request::ChangeMembers(_)))
     }

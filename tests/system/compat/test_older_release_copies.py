@@ -1,4 +1,4 @@
-"""A node is copied and moved in a cluster that has members of older releases. Those of 0.7.0 make no probes."""
+"""A node is copied and moved in a cluster that has members of older releases. 0.7.0 makes no probes."""
 
 from __future__ import annotations
 

@@ -151,7 +151,7 @@ impl Core {
         former.is_some() && former != hello.left_behind.get(&hello.node_id)
     }
 
-    /// Whether the roll calls in this `Hello` may be those of a copied cluster. They are not if the operator has given
+    /// Whether the roll calls in this `Hello` may come from a copied cluster. They are not if the operator has given
     /// this node the sender's new address.
     fn may_be_from_copied_cluster(&self, hello: &Hello) -> bool {
         has_departed(&self.local.cluster, hello) && self.local.given.get(&hello.node_id) != Some(&hello.addr)

@@ -20,7 +20,7 @@ ROW_ERRORS: Final = (TypeError, ValueError, AttributeError, ArithmeticError, msg
 class RowReader:
     """`row` is the stored type of the rows, whose records must all have fields with these stored names.
 
-    The codecs are those of this release's types, because another release may widen a field to one that has no order.
+    The codecs come from this release's types, because another release may widen a field to one that has no order.
     """
 
     def __init__(self, row: list[Member], names: Sequence[str], codecs: Sequence[ValueCodec]) -> None:
