@@ -7,11 +7,9 @@ import time
 from collections.abc import Awaitable, Sequence
 from typing import Final
 
-import click
-
 from .._errors import RaftError
 from .._model.status import Role
-from . import _differences, _status
+from . import _differences, _render, _status
 from ._exit import CliError, ExitCode, code_of
 from ._node_status import NodeStatus
 
@@ -102,7 +100,7 @@ class ActivationWatch:
         if self._shows_progress and working and now >= self._next_report_at:
             self._next_report_at = now + _REPORT_INTERVAL_S
             finished = len({one.node_id for one in self._members} - working)
-            click.echo(
+            _render.line(
                 f"activating version {self._version} on {_differences.nodes(sorted(working))}: "
                 f"{now - self._begun:.0f} s so far, {finished} finished",
                 err=True,

@@ -214,5 +214,5 @@ def _usage_hint(error: click.UsageError) -> str:
 def _fail(message: str, code: ExitCode) -> int:
     # The library names its settings.
     message = message.replace("tls_cert, tls_key and tls_ca", "--tls-cert, --tls-key and --tls-ca")
-    click.echo(f"{PROGRAM}: {escape(without_key_text(message))}", err=True)
+    _render.to_stderr(f"{PROGRAM}: {escape(without_key_text(message))}")
     return code

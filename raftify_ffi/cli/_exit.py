@@ -4,6 +4,8 @@ codes. The help of `raftify_cli` lists the codes with their texts from here."""
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from .. import _errors
 
@@ -54,6 +56,15 @@ class InvalidAddress(InvalidUsage):
     def __init__(self, message: str, text: str) -> None:
         super().__init__(message)
         self.text = text
+
+
+@contextmanager
+def failing_at_broken_pipe() -> Iterator[None]:
+    """For a step that writes data. Elsewhere a broken pipe means that the reader has enough, and the exit code is 0."""
+    try:
+        yield
+    except BrokenPipeError as error:
+        raise CliError("a broken pipe has ended the command early; check what it has written, and repeat it") from error
 
 
 #: The exit codes of the library's errors, the most specific class first.

@@ -46,11 +46,12 @@ def _lines(stream: io.BufferedReader, name: str) -> Iterator[tuple[int, str]]:
     encoding = next((one for one, pattern in _ENCODINGS.items() if re.match(pattern, start)), "utf-8")
     text = io.TextIOWrapper(stream, encoding, errors="surrogateescape" if encoding == "utf-8" else "strict")
     try:
-        for number, line in enumerate(text, 1):
-            if not line.isascii() and _UNDECODED_BYTE.search(line):
-                raise InvalidUsage(f"{name}, line {number}: the text is not UTF-8; save the file again as UTF-8")
-            if line := line.strip(_PADDING):
-                yield number, line
+        with text:
+            for number, line in enumerate(text, 1):
+                if not line.isascii() and _UNDECODED_BYTE.search(line):
+                    raise InvalidUsage(f"{name}, line {number}: the text is not UTF-8; save the file again as UTF-8")
+                if line := line.strip(_PADDING):
+                    yield number, line
     except UnicodeDecodeError as error:
         raise InvalidUsage(
             f"{name} starts as {encoding.upper()}, but is not valid ({error.reason}); save it again as UTF-8"

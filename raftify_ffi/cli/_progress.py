@@ -52,7 +52,7 @@ class Progress:
             click.echo(f"\r{text:{self._width}}", nl=False, err=True)
             self._width = len(text)
         elif time.monotonic() >= self._next_line:
-            click.echo(text, err=True)
+            _render.to_stderr(text)
             self._next_line = time.monotonic() + _LINE_INTERVAL_S
 
     def __enter__(self) -> Progress:

@@ -58,7 +58,7 @@ def report_deployment(compared: Deployment | None, found: Rehearsal | None, outp
     is_deployable = not (problems or deployment.unreadable or has_replay_failed)
 
     for warning in deployment.warnings:
-        click.echo(_render.printable(f"warning: {warning}"), err=True)
+        _render.line(f"warning: {warning}", err=True)
 
     if _render.wants_json(output):
         told = {
@@ -77,7 +77,7 @@ def report_deployment(compared: Deployment | None, found: Rehearsal | None, outp
             click.echo(_render.printable(line))
 
     for line in "\n".join(problems).splitlines():  # source code must keep its lines
-        click.echo(_render.printable(line), err=True)
+        _render.line(line, err=True)
     if problems:
         raise CliError("a restart is not enough: nodes would not start or migrate with this release")
     if deployment.unreadable:

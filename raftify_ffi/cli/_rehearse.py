@@ -64,12 +64,12 @@ def rehearse(
         raise InvalidUsage(str(error)) from error
 
     for warning in (*new.described.warnings, *(found.warnings if found else ())):
-        click.echo(_render.printable(f"warning: {warning}"), err=True)
+        _render.line(f"warning: {warning}", err=True)
 
     active = found.version if found else 0
     # The application may avoid these calls until the activation, so they are no reason to fail.
     for warning in calls_failing_until_activation(new.described, old.described if old else None, active):
-        click.echo(_render.printable(f"warning: {warning}"), err=True)
+        _render.line(f"warning: {warning}", err=True)
 
     compared = None if old is None else review_datastore(new.described, old.described, active)
     if compared is not None or (found is not None and _is_about_datastore(found)):
@@ -79,7 +79,7 @@ def rehearse(
     if old is not None:
         changes = review(new.described, old.described, accept_code, active)
     for warning in changes.warnings if changes is not None else ():
-        click.echo(_render.printable(f"warning: {warning}"), err=True)
+        _render.line(f"warning: {warning}", err=True)
     if changes is not None and not _render.wants_json(output):
         _print_changes(changes)
 
@@ -158,7 +158,7 @@ def _report_changes(changes: Review, output: str | None) -> None:
     if _render.wants_json(output):
         _render.print_json(_changes_as_json(changes) | {"notes": notes})
         for one in changes.problems:  # for the log of a CI job
-            click.echo(_render.printable(f"unmarked: {one}"), err=True)
+            _render.line(f"unmarked: {one}", err=True)
     else:
         _print(notes if changes.problems else ["No marker is missing.", *notes])
 

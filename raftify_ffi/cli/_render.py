@@ -13,12 +13,12 @@ import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
 
 import click
 
 from .._util.escape import escape, escape_json
-from ._exit import InvalidUsage, one_line
+from ._exit import InvalidUsage, failing_at_broken_pipe, one_line
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
@@ -43,12 +43,21 @@ def confirm(question: str, without_terminal: str) -> None:
     """Asks before a destructive step, and raises unless the answer is yes."""
     if sys.stdin is None or not sys.stdin.isatty():
         raise InvalidUsage(f"nothing was done; {without_terminal}")
-    click.confirm(question, abort=True, err=True)
+    with failing_at_broken_pipe():
+        click.confirm(question, abort=True, err=True)
 
 
 def line(text: str, *, err: bool = False) -> None:
     """Writes one line, without wrapping it."""
-    click.echo(printable(text), err=err)
+    (to_stderr if err else click.echo)(printable(text))
+
+
+def to_stderr(text: str) -> None:
+    """A message that nobody reads must neither end the command nor change its exit code."""
+    try:
+        click.echo(text, err=True)
+    except BrokenPipeError:
+        _discard(sys.stderr)
 
 
 def raw(text: str) -> None:
@@ -63,7 +72,7 @@ def paragraph(text: str, *, err: bool = False) -> None:
     if (sys.stderr if err else sys.stdout).isatty():
         width = shutil.get_terminal_size().columns
         text = textwrap.fill(text, width, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
-    click.echo(text, err=err)
+    (to_stderr if err else click.echo)(text)
 
 
 def wants_json(output: str | None) -> bool:
@@ -98,7 +107,11 @@ def result_of_applied_command() -> Iterator[None]:
 
 def discard_output() -> None:
     """Python flushes stdout at its exit, which must not fail again."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    _discard(sys.stdout)
+
+
+def _discard(stream: TextIO) -> None:
+    os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def print_json_array(pages: Iterable[Sequence[object]]) -> None:

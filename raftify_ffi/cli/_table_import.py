@@ -1,10 +1,14 @@
 """`raftify_cli table import`: upserts the lines of an export.
 
 It converts the whole input to a temporary file before it writes anything, so a malformed line changes nothing.
+
+An export has everything that is stored, but a new cluster has only what its class declares. So an import leaves out what
+the class lists in `retired=`, unless the cluster still stores that, and reports it.
 """
 
 from __future__ import annotations
 
+import json
 import marshal
 import tempfile
 from collections import Counter
@@ -13,7 +17,15 @@ from itertools import takewhile
 from typing import IO, Any, Final, NamedTuple
 
 from .._errors import Refused
-from .._replicated.api.inspection import InvalidValue, MalformedJson, UnknownField, at, parse_json
+from .._replicated.api.inspection import (
+    InvalidValue,
+    MalformedJson,
+    StoredField,
+    UnknownField,
+    at,
+    json_form,
+    parse_json,
+)
 from . import _json_lines, _progress, _render, _table_sources
 from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
 from ._table_output import counted, progress_bar
@@ -24,10 +36,6 @@ from ._temporary import temporary_directory
 _BATCH_ROWS: Final = 500
 _BATCH_BYTES: Final = 256 << 10
 _LINE_FORMS: Final = '{"table": …, "key": …, "value": …} or {"field": …, "value": …}'
-#: An export has everything that is stored, but a new cluster has only what its class declares.
-_UNKNOWN_NAME_ADVICE: Final = (
-    "If your class has retired it, remove it from the file, or import into a release that still declares it"
-)
 
 
 class _Write(NamedTuple):
@@ -60,8 +68,13 @@ def import_lines(
 
     counts = [f"{counted(count, 'row')} into {table}" for table, count in plan.rows.items()]
     counts += [f"the field {field}" for field in plan.fields]
-    facts = {"rows": dict(plan.rows), "fields": list(plan.fields)}
+    facts = {"rows": dict(plan.rows), "fields": list(plan.fields), "retired": dict(plan.retired)}
     with _render.result_of_applied_command():
+        if plan.retired:
+            left_out = ", ".join(f"{entry} ({counted(count, 'value')})" for entry, count in plan.retired.items())
+            _render.paragraph(
+                f"note: not imported, because {cluster.class_name} has retired them: {left_out}", err=True
+            )
         _render.say(output, f"imported {', '.join(counts) or 'nothing'}", facts)
 
 
@@ -75,13 +88,18 @@ class _Plan:
         self._cluster, self._name, self._skipped = cluster, name, skipped
         self.rows: Counter[str] = Counter()
         self.fields: dict[str, None] = {}
+        #: The number of rows or values that are left out, by their entry of `retired=`.
+        self.retired: Counter[str] = Counter()
         self.count = self.last_line = 0
+        self._forms = {name: json_form(field.value_type, self._leaves_out) for name, field in cluster.fields.items()}
 
     def convert(self, lines: Iterable[tuple[int, str]], spool: IO[bytes]) -> None:
         for self.last_line, text in lines:
-            if self.last_line > self._skipped:
-                self._add(self._checked(text), spool)
+            if self.last_line > self._skipped and (write := self._checked(text)):
+                self._add(write, spool)
 
+        if not self.last_line:
+            raise CliError(f"{self._name} is empty, so nothing was imported; check that its export has succeeded")
         if self.last_line < self._skipped:
             raise InvalidUsage(
                 f"--resume {self._skipped}: {self._name} ends at line {self.last_line}; pass the file whose import has failed"
@@ -102,7 +120,7 @@ class _Plan:
         else:
             self.rows[write.name] += 1
 
-    def _checked(self, text: str) -> _Write:
+    def _checked(self, text: str) -> _Write | None:
         try:
             if text.startswith("["):
                 raise InvalidValue("expected an object on each line; to split an array into lines, use `jq -c '.[]'`")
@@ -110,29 +128,53 @@ class _Plan:
         except MalformedJson as error:
             problem = f"{error.reason}; each line must be {_LINE_FORMS}"
         except UnknownField as error:
-            problem = f"{_with_path(error)}. {_UNKNOWN_NAME_ADVICE}"
+            problem = _with_path(error) + (f". {_advice_for_unknown(error.entry)}" if error.entry else "")
         except InvalidValue as error:
             problem = _with_path(error)
         except InvalidUsage as error:  # the cluster has no such table or field
-            separator = "" if error.message.endswith("?") else "."
-            problem = f"{error.message}{separator} {_UNKNOWN_NAME_ADVICE}"
+            problem = error.message
         raise InvalidUsage(f"{self._name}, line {self.last_line}: {problem} (nothing was imported)")
 
-    def _encoded(self, line: Any) -> _Write:
+    def _encoded(self, line: Any) -> _Write | None:
+        """Returns None for a line of a retired table or field."""
         names = (line if isinstance(line, dict) else {}).keys()
         if names == {"table", "key", "value"}:
-            field = self._cluster.field(str(line["table"]))
+            name = str(line["table"])
         elif names == {"field", "value"}:
-            field = self._cluster.field(str(line["field"]))
+            name = str(line["field"])
         else:
             raise InvalidValue(f"expected {_LINE_FORMS}, but it has {', '.join(names) or 'no keys'}")
 
+        if name not in self._cluster.fields and name.isidentifier() and self._leaves_out(name):
+            return None
+        field = self._field(name)
         if field.is_table != ("table" in line):
             actual = "a table" if field.is_table else "not a table"
             raise InvalidValue(f"{field.name} is {actual} in this cluster; remove the line, or correct the name")
 
         key = at("key", field.key.from_json, line["key"]) if field.is_table else None
-        return _Write(self.last_line, field.name, key, at("value", field.value.from_json, line["value"]))
+        return _Write(self.last_line, field.name, key, at("value", self._forms[name].from_json, line["value"]))
+
+    def _field(self, name: str) -> StoredField:
+        try:
+            return self._cluster.field(name)
+        except InvalidUsage as error:
+            separator = "" if error.message.endswith("?") else "."
+            raise InvalidUsage(f"{error.message}{separator} {_advice_for_unknown(name)}") from None
+
+    def _leaves_out(self, entry: str) -> bool:
+        """Called for each value that the cluster has no place for."""
+        if entry not in self._cluster.retired:
+            return False
+        self.retired[entry] += 1
+        return True
+
+
+def _advice_for_unknown(entry: str) -> str:
+    return (
+        f"If your class no longer has it, add {json.dumps(entry, ensure_ascii=False)} to its `retired=` to leave it out, "
+        "or import into a release that declares it"
+    )
 
 
 def _with_path(error: InvalidValue) -> str:

@@ -17,7 +17,7 @@ from .._replicated.api.admin import IndexInfo, Page, TableAdmin
 from .._replicated.api.inspection import RecordedState, Row, StoredField, StoredState, recorded_state
 from .._util.cancel_scope import cancel_all
 from . import _backup_streams, _cluster, _persisted, _progress, _render, _table_arguments
-from ._exit import CliError, ExitCode, InvalidUsage
+from ._exit import CliError, ExitCode, InvalidUsage, failing_at_broken_pipe
 from ._temporary import temporary_directory
 
 T = TypeVar("T")
@@ -114,6 +114,8 @@ class ClusterSource(Source):
         self.admin, self.run = admin, loop.run
         listing = self.run(admin.listing())
         self.class_name, self.version, self.kind = listing.class_name, listing.version, listing.kind
+        #: The entries of the class's `retired=`.
+        self.retired = frozenset(listing.retired)
         self._infos = {one.name: one for one in listing.fields}
         self.fields = {one.name: StoredField(one.name, one.type) for one in listing.fields}
 
@@ -179,7 +181,7 @@ def writable(source: str, timeout: float) -> Iterator[ClusterSource]:
         raise InvalidUsage(
             f"{source} is not an address, and a backup or a directory cannot be changed; pass the host:port of a node"
         )
-    with connected(source, timeout, session=True) as cluster:
+    with failing_at_broken_pipe(), connected(source, timeout, session=True) as cluster:
         if cluster.kind != "datastore":
             raise CliError(
                 f"{cluster.class_name} is not a datastore, so only its own commands can change it; use raftify_cli call",

@@ -496,6 +496,8 @@ def _import(addr: str, file: str, **options: Any) -> None:
     application's own commands, so an import is not a transaction. If it fails, it names the last committed line. A table
     that is not empty needs --overwrite or --resume.
 
+    What the class lists in `retired=` is left out and reported, unless the cluster still stores it.
+
     Types, `Unique`, the quota and watches apply. Your validators and constraints do not.
 
     \b

@@ -10,7 +10,14 @@ import msgspec
 from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._errors import WrongDirectory
-from .._replicated.api.nodes import DatastoreMachine, as_recorded, merge, short_advice, stored_schema
+from .._replicated.api.nodes import (
+    DatastoreMachine,
+    as_recorded,
+    merge,
+    misspelled_entries,
+    short_advice,
+    stored_schema,
+)
 from ._describe import Described
 
 _MAX_LISTED_ROWS: Final = 5
@@ -60,6 +67,7 @@ def compare_releases(new: Described, old: Described, active: int) -> Deployment 
         f"retired= no longer lists {entry!r}, which the cluster may still have; rehearse with a node's directory too"
         for entry in sorted(previous.retired - own.retired)
     ]
+    found.warnings += misspelled_entries(own.retired, differences)
     return found
 
 
@@ -95,6 +103,7 @@ def check_data(machine: DatastoreMachine) -> Deployment:
         return found
 
     found.changes = [one.text for one in machine.compatibility.differences]
+    found.warnings = machine.compatibility.misspelled_entries()
     found.rows = sum(len(getattr(machine.state, name)) for name in machine.interface.layout.tables)
     for text in _decoding_errors(machine):
         found.unreadable += 1

@@ -73,7 +73,7 @@ class IndexInfo(msgspec.Struct):
 class FieldInfo(msgspec.Struct):
     #: A dot refers to a field of a part.
     name: str
-    #: For a datastore, its type in the schema. For another class, the text that the head of a snapshot has for it.
+    #: For a datastore, its type in the schema, with the names of classes. For another class, the text that the head of a snapshot has for it.
     type: list[Member] | str
     is_table: bool
     rows: int = 0
@@ -89,6 +89,8 @@ class Listing(msgspec.Struct):
     version: int
     kind: ClassKind
     fields: list[FieldInfo]
+    #: The entries of the answering release's `retired=`. It need not have stored them.
+    retired: list[str] = []
 
 
 class Page(msgspec.Struct):

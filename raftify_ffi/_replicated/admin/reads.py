@@ -60,7 +60,8 @@ def answer_admin_query(machine: Machine, data: bytes) -> bytes:
 def _answer(interface: Interface, source: Source, call: Read) -> Listing | Page | bytes | None:
     if isinstance(call, ListFields):
         fields = [source.describe(name) for name in source.is_table]
-        return Listing(interface.name, interface.version, _kind_of(interface), fields)
+        retired = sorted(interface.cls.__raftify_retired__) if interface.is_datastore else []
+        return Listing(interface.name, interface.version, _kind_of(interface), fields, retired)
     if isinstance(call, GetField):
         return _field(interface.name, source, call.name)
 

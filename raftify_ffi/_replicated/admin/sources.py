@@ -11,8 +11,10 @@ from ..datastore.binding import Binding
 from ..datastore.indexes.entries import IndexEntries, TableIndexes
 from ..datastore.machine import DatastoreMachine
 from ..datastore.merging import as_recorded
+from ..datastore.retired import with_class_names
 from ..datastore.row_type import RowType
-from ..datastore.schema import Member, flattened, members_of
+from ..datastore.schema import Member, flattened, members_of, own_schema
+from ..definition.interface import Interface
 from ..definition.layout import Field
 from ..definition.replicated import Replicated, layout_of
 from ..machine.machine import Machine
@@ -56,20 +58,20 @@ class Source(Protocol):
 
 def source_of(machine: Machine) -> Source:
     binding = machine.binding if isinstance(machine, DatastoreMachine) else None
-    return _ObjectSource(machine) if binding is None else _DatastoreSource(machine.interface.name, binding)
+    return _ObjectSource(machine) if binding is None else _DatastoreSource(machine.interface, binding)
 
 
 class _DatastoreSource:
     """It includes what this release has added, and will record in its first entry as the leader."""
 
-    def __init__(self, class_name: str, binding: Binding) -> None:
-        self._class_name = class_name
+    def __init__(self, interface: Interface, binding: Binding) -> None:
+        self._interface = interface
         self._binding = binding
         self._fields = {field.name: field for field in as_recorded(binding.schema).fields}
         self.is_table = {name: field.is_table for name, field in self._fields.items()}
 
     def describe(self, name: str) -> FieldInfo:
-        field = self._fields[name]
+        (field,) = with_class_names([self._fields[name]], own_schema(self._interface.cls).schema.fields)
         if not field.is_table:
             return FieldInfo(name, field.type, False, size=len(self._binding.encoded_fields()[name]))
 
@@ -94,7 +96,7 @@ class _DatastoreSource:
     def value(self, name: str) -> bytes:
         data = self._binding.encoded_fields()[name]
         if len(data) > _MAX_FIELD_BYTES:
-            raise _field_too_large(f"{self._class_name}.{name}")
+            raise _field_too_large(f"{self._interface.name}.{name}")
         return data
 
 

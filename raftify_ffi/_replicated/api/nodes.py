@@ -6,6 +6,7 @@ from ..datastore.batch import Rejection
 from ..datastore.digests import stored_values
 from ..datastore.machine import DatastoreMachine, new_machine
 from ..datastore.merging import as_recorded, merge
+from ..datastore.retired import misspelled_entries
 from ..datastore.schema import OwnSchema, own_schema
 from ..datastore.stored_schemas import StoredSchema, stored_schema
 from ..machine.checkpoints import ReplayChecks
@@ -35,6 +36,7 @@ __all__ = [
     "as_recorded",
     "inactive_fields",
     "merge",
+    "misspelled_entries",
     "needs_carry_over",
     "new_machine",
     "own_schema",

@@ -11,6 +11,7 @@ from ..._model.migration_needed import MigrationNeeded
 from ..definition.interface import Interface
 from .merging import Difference, Edit
 from .migration_source import PLACEHOLDER, class_line, migration_source
+from .retired import misspelled_entries
 from .schema import Schema
 
 _MAX_LISTED: Final = 5
@@ -38,6 +39,8 @@ def refusal(
     found = [one for one in differences if one.prevents_start]
     edits = {one.edit for one in found}
     summary = f"the cluster's state does not match this {kind}: {_listed(found)}."
+    for text in misspelled_entries(interface.cls.__raftify_retired__, differences):
+        summary += f" Its {text}"
 
     if edits == {Edit.NO_DEFAULT}:
         return WrongDirectory(

@@ -6,6 +6,7 @@ from ..._errors import WrongDirectory
 from ..definition.interface import Interface
 from .advice import conflict_text, refusal, uncovered_text
 from .merging import as_recorded, merge
+from .retired import misspelled_entries
 from .schema import Schema, encode_schema, own_schema
 
 
@@ -35,6 +36,9 @@ class Compatibility:
         """Returns why a running node is unhealthy, or `""`."""
         conflicts = [one for one in self.differences if one.is_conflict]
         return conflict_text(conflicts) if conflicts else ""
+
+    def misspelled_entries(self) -> list[str]:
+        return misspelled_entries(self._interface.cls.__raftify_retired__, self.differences)
 
     def obstacle_to_migration(self) -> str:
         """Returns why the next version must not be activated, or `""`."""

@@ -122,12 +122,17 @@ class DatastoreMachine(Machine, Prepare):
         if self._binding is not None:
             self._save_schema(self._binding, self.interface.version)
             self.compatibility.check_start()
+            self._warn_of_misspelled_entries()
         self.is_starting = self._checks_next_state = False
         self._warn_of_obstacle()
 
     def _warn_of_obstacle(self) -> None:
         if not self.is_starting:  # an earlier schema may have obstacles that the last one lacks
             super()._warn_of_obstacle()
+
+    def _warn_of_misspelled_entries(self) -> None:
+        for text in self.compatibility.misspelled_entries():
+            self.warn_once(text, f"{self.interface.cls.__name__}: {text}")
 
     def _save_schema(self, binding: Binding, version: int) -> None:
         """Not called during a replay, which passes through earlier schemas."""

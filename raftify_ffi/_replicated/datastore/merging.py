@@ -35,6 +35,8 @@ class Difference(NamedTuple):
     text: str
     #: The entries of `retired=` that would give up what the release lacks, if that is possible.
     to_retire: tuple[str, ...] = ()
+    #: For `RETIRED`: the entry of `retired=`.
+    entry: str = ""
 
     @property
     def is_conflict(self) -> bool:
@@ -130,7 +132,8 @@ class _FieldMerger:
 
     def note_missing(self, where: str, entry: str) -> Edit:
         if entry in self._retired:
-            return self._note(Edit.RETIRED, f"{where} is retired")
+            self.differences.append(Difference(Edit.RETIRED, (self._name,), f"{where} is retired", entry=entry))
+            return Edit.RETIRED
         return self._note(Edit.MISSING, f"{where} is not declared", entry)
 
     def merge_field(self, where: str, old: Field, new: Field) -> Field:

@@ -1,11 +1,18 @@
-"""Checks the keyword `retired=` of a datastore."""
+"""The keyword `retired=` of a datastore: checks its entries, and names the records to which they refer."""
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
-from .schema import RECORD, Member, Schema
+from msgspec.structs import replace
+
+from .merging import Difference, Edit
+from .schema import RECORD, Field, Member, Schema
+
+#: How alike two names must be, for one to count as a misspelling of the other.
+_MIN_SIMILARITY: Final = 0.65
 
 
 def checked_entries(kind: str, retired: Any) -> frozenset[str]:
@@ -46,6 +53,46 @@ def _problem_of(entry: str, kind: str, own: Schema, records: list[Member]) -> st
     if all(entry in (f"{record.class_name}.{field.name}" for field in record.fields) for record in owners):
         return f"{owners[0].class_name} still declares it; remove either the field or this entry"
     return ""
+
+
+def misspelled_entries(entries: frozenset[str], differences: list[Difference]) -> list[str]:
+    """Returns a message for each entry that matches nothing, but resembles something that the release lacks.
+
+    It is only a hint: a new cluster has no data for a correct entry, and a release lacks things after a rollback.
+    """
+    matched = {one.entry for one in differences if one.edit is Edit.RETIRED}
+    missing = sorted({entry for one in differences if one.edit is Edit.MISSING for entry in one.to_retire})
+    return [
+        f"retired= lists {entry!r}, which matches nothing that is stored; did you mean {' or '.join(map(repr, meant))}?"
+        for entry in sorted(entries - matched)
+        if (meant := _similar_entries(entry, missing))
+    ]
+
+
+def _similar_entries(entry: str, candidates: list[str]) -> list[str]:
+    """Compares only the names of the fields, because the entry may lack its record or have the wrong one."""
+    names = {one: one.split(".", 1)[-1].lower() for one in (entry, *candidates)}
+    closest = difflib.get_close_matches(names[entry], [names[one] for one in candidates], 1, _MIN_SIMILARITY)
+    return [one for one in candidates if names[one] in closest]
+
+
+def with_class_names(stored: list[Field], own: list[Field]) -> list[Field]:
+    """Gives each stored record the name of this release's class for it, with which its entries begin."""
+    own_types = {field.name: field.type for field in own}
+    return [replace(field, type=_named_members(field.type, own_types.get(field.name, []))) for field in stored]
+
+
+def _named_members(stored: list[Member], own: list[Member]) -> list[Member]:
+    own_members = {one.identity: one for one in own}
+    named = []
+    for member in stored:
+        declared = own_members.get(member.identity)
+        if declared is not None and len(declared.items) == len(member.items):
+            items = list(map(_named_members, member.items, declared.items))
+            fields = with_class_names(member.fields, declared.fields)
+            member = replace(member, items=items, fields=fields, class_name=declared.class_name)
+        named.append(member)
+    return named
 
 
 def _records_in(members: list[Member]) -> Iterator[Member]:

@@ -49,7 +49,7 @@ class Member(msgspec.Struct, omit_defaults=True):
     tag: tuple[str, Any] | None = None
     is_array: bool = False
     is_model: bool = False
-    #: The name of a record's class. Only `OwnSchema` has it, and it is never recorded.
+    #: The name of a record's class. Only `OwnSchema` and a listing for admins have it. It is never recorded.
     class_name: str = ""
 
     @property

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from msgspec import Raw, msgpack
@@ -27,6 +27,9 @@ _SETS: Final = ("set", "frozenset")
 _ARRAYS: Final = ("list", "tuple", VARIABLE_TUPLE, *_SETS)
 _INT_TEXT: Final = re.compile(r"0|-?[1-9][0-9]{0,4000}")
 _MAX_TYPE_CHARACTERS: Final = 200
+
+#: Gets a name such as `User.nick` for a field that the type lacks. Returns whether to leave it out, instead of failing.
+SkipsField = Callable[[str], bool]
 
 
 class JsonForm:
@@ -202,7 +205,7 @@ class _DictAsPairs(_Dict):
         return self._map_of(self._pairs.store(value))
 
 
-def _dict_form(key: list[Member], value: list[Member]) -> _Dict:
+def _dict_form(key: list[Member], value: list[Member], skips: SkipsField | None) -> _Dict:
     kinds = {one.kind for one in key if one.kind != VALUES}
     kinds |= {type(choice).__name__ for one in key for choice in one.values}
 
@@ -211,7 +214,7 @@ def _dict_form(key: list[Member], value: list[Member]) -> _Dict:
         cls = _DictAsObject
     elif kinds == {"int"}:
         cls = _DictWithIntKeys
-    return cls(json_form(key), json_form(value))
+    return cls(json_form(key, skips), json_form(value, skips))
 
 
 # ---- records ---------------------------------------------------------------------------------------------------------
@@ -220,12 +223,13 @@ def _dict_form(key: list[Member], value: list[Member]) -> _Dict:
 class _Record(MemberForm):
     """A record is an object in JSON, even if it is stored as an array. It keeps the order of its fields."""
 
-    def __init__(self, member: Member, *, needs_tag: bool) -> None:
+    def __init__(self, member: Member, skips: SkipsField | None, *, needs_tag: bool) -> None:
         self.wrapper = "$tuple" if member.is_array else "$record"
         self._is_array, self._is_model = member.is_array, member.is_model
         self._tag, self._needs_tag = member.tag, needs_tag
+        self._class_name, self._skips = member.class_name, skips
 
-        self._fields = {one.name: json_form(one.type) for one in member.fields}
+        self._fields = {one.name: json_form(one.type, skips) for one in member.fields}
         self._defaults = {one.name: one.default for one in member.fields if one.default is not None}
         self._optional = {one.name for one in member.fields if one.is_optional}
         #: The names of an array's items.
@@ -276,27 +280,35 @@ class _Record(MemberForm):
 
     def store(self, value: Any) -> Any:
         given = dict(zip(self._names, value)) if isinstance(value, list) else dict(value)
-        unset = at(UNSET_KEY, self._checked_unset, given.pop(UNSET_KEY, [])) if self._is_model else []
+        unset = given.pop(UNSET_KEY, []) if self._is_model else []
 
         entries = {}
         if self._tag is not None:
             entries[self._tag[0]] = given.pop(*self._tag)
         for name, item in given.items():
-            entries[name] = at(name, self._fields[name].store if name in self._fields else self._reject_field, item)
+            if name in self._fields:
+                entries[name] = at(name, self._fields[name].store, item)
+            else:
+                at(name, self._skip_field, name)
 
+        unset = at(UNSET_KEY, functools.partial(self._checked_unset, given), unset) if self._is_model else []
         for name in self._fields:
             if name not in entries and name not in self._optional:
                 entries[name] = at(name, self._default_of, name)
                 unset.append(name)
         return [entries[name] for name in self._names] if self._is_array else self._with_unset(entries, unset)
 
-    def _checked_unset(self, names: Any) -> list[str]:
-        if not isinstance(names, list) or not all(isinstance(name, str) and name in self._fields for name in names):
+    def _checked_unset(self, given: dict[str, Any], names: Any) -> list[str]:
+        """Removes the names of skipped fields."""
+        known = self._fields.keys() | given.keys()
+        if not isinstance(names, list) or not all(isinstance(name, str) and name in known for name in names):
             raise InvalidValue(f"expected an array with names of this model's fields, got {quoted(names)}")
-        return list(names)
+        return [name for name in names if name in self._fields]
 
-    def _reject_field(self, _value: Any) -> None:
-        raise UnknownField(f"there is no such field; the fields are {', '.join(self._fields)}")
+    def _skip_field(self, name: str) -> None:
+        entry = f"{self._class_name}.{name}" if self._class_name else ""
+        if not (entry and self._skips is not None and self._skips(entry)):
+            raise UnknownField(f"there is no such field; the fields are {', '.join(self._fields)}", entry)
 
     def _default_of(self, name: str) -> Raw:
         if name not in self._defaults:
@@ -311,7 +323,7 @@ _BOOL: Final = Choices([False, True])
 _FLOAT: Final = Float()
 
 
-def json_form(members: list[Member]) -> JsonForm:
+def json_form(members: list[Member], skips: SkipsField | None = None) -> JsonForm:
     """Returns the form of a type, which must not be a table."""
     kinds = {one.kind for one in members}
     if "Json" in kinds:
@@ -324,21 +336,21 @@ def json_form(members: list[Member]) -> JsonForm:
     forms += [form for kind, form in TEXT_FORMS.items() if kind in kinds]
     forms += [_FLOAT] * ("float" in kinds) + [DecimalNumber()] * ("Decimal" in kinds)
     forms += [WholeNumber()] * (kinds - {NONE} == {"int"})
-    forms += [_array_form(one) for one in members if one.kind in _ARRAYS]
+    forms += [_array_form(one, skips) for one in members if one.kind in _ARRAYS]
 
     # A tag is the most specific, and a record that is stored as an array can also be written as one.
     records = sorted((one for one in members if one.kind == RECORD), key=lambda one: one.is_array)
     needs_tag = len(records) + ("dict" in kinds) > 1
-    forms += [_Record(one, needs_tag=needs_tag) for one in records if one.tag is not None]
-    forms += [_dict_form(*one.items) for one in members if one.kind == "dict"]
-    forms += [_Record(one, needs_tag=False) for one in records if one.tag is None]
+    forms += [_Record(one, skips, needs_tag=needs_tag) for one in records if one.tag is not None]
+    forms += [_dict_form(one.items[0], one.items[1], skips) for one in members if one.kind == "dict"]
+    forms += [_Record(one, skips, needs_tag=False) for one in records if one.tag is None]
 
     has_large_ints = "int" in kinds and kinds.isdisjoint(("str", "Decimal"))
     return JsonForm(type_text(members), forms, has_large_ints=has_large_ints)
 
 
-def _array_form(member: Member) -> MemberForm:
-    items = list(map(json_form, member.items))
+def _array_form(member: Member, skips: SkipsField | None) -> MemberForm:
+    items = [json_form(item, skips) for item in member.items]
     if member.kind == "tuple":
         return _Tuple(items)
     return _Set(*items) if member.kind in _SETS else _List(*items)

@@ -32,7 +32,10 @@ class MalformedJson(InvalidValue):
 
 
 class UnknownField(InvalidValue):
-    pass
+    def __init__(self, reason: str, entry: str) -> None:
+        super().__init__(reason)
+        #: Its name in `retired=`, or `""` if the record's class is not known.
+        self.entry = entry
 
 
 def at(step: str | int, convert: Callable[[Any], Any], value: Any) -> Any:

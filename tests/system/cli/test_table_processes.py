@@ -55,3 +55,31 @@ async def test_an_export_that_ends_early_leaves_no_temporary_files(desk, tmp_pat
     expected = {None: (0, b""), signal.SIGINT: (130, b"raftify_cli: interrupted"), signal.SIGTERM: (-15, b"")}
     assert (process.returncode, errors) == expected[number]
     assert list(scratch.iterdir()) == []
+
+
+async def without_reader(*words, stdin=b""):
+    """Returns the exit code of a command whose stdout and stderr are a closed pipe, as in `2>&1 | true`."""
+    reader, writer = os.pipe()
+    os.close(reader)
+    try:
+        done = await asyncio.to_thread(subprocess.run, [*TABLE, *words], input=stdin, stdout=writer, stderr=writer)
+    finally:
+        os.close(writer)
+    return done.returncode
+
+
+async def test_an_export_writes_its_file_although_nobody_reads_its_note(desk, tmp_path):
+    assert await without_reader("export", str(tmp_path / "logs/node-1"), "users", "--file", str(tmp_path / "rows")) == 0
+    assert len((tmp_path / "rows").read_bytes().splitlines()) == 5001
+
+
+@pytest.mark.deep
+async def test_a_closed_pipe_changes_neither_a_write_nor_its_exit_code(desk):
+    row = b'{"table": "scores", "key": 1, "value": 1.5}'
+
+    assert await without_reader("import", desk.addr, "-", "--progress", stdin=row) == 0
+    assert await without_reader("set", desk.addr, "scores", "2", "2.5") == 0
+    assert await without_reader("delete", desk.addr, "users", "u00000") == 0
+    assert await without_reader("import", desk.addr, "-", stdin=row) == 4
+
+    assert await desk.read(lambda state: (dict(state.scores), "u00000" in state.users)) == ({1: 1.5, 2: 2.5}, False)

@@ -8,6 +8,7 @@ from decimal import Decimal
 
 import pytest
 
+from raftify_ffi._replicated.api.admin import TableAdmin
 from raftify_ffi._replicated.inspection.stored_field import StoredField
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import one_node
@@ -136,7 +137,8 @@ async def test_a_table_with_rows_needs_overwrite(cli):
     assert "users is not empty" in failure(await cli("import -", lines), ExitCode.REJECTED)
     assert keys(await cli("scan scores")) == []
 
-    assert answer(await cli("import - --overwrite -o json", lines)) == {"rows": {"scores": 1, "users": 1}, "fields": []}
+    imported = answer(await cli("import - --overwrite -o json", lines))
+    assert imported == {"rows": {"scores": 1, "users": 1}, "fields": [], "retired": {}}
     assert keys(await cli("scan users")) == ["U00000", "ann", "bob"]
 
 
@@ -195,6 +197,22 @@ async def test_a_failed_import_names_the_line_from_which_it_resumes(cli):
     assert "ends at line 1200" in failure(await cli("import - --resume 1201", lines), ExitCode.USAGE)
 
 
+async def test_the_output_of_a_failed_export_is_not_imported_with_success(cli):
+    failed = await cli("export people")
+
+    assert "stdin is empty" in failure(await cli("import -", failed.stdout.encode()), ExitCode.FAILURE)
+
+
+@pytest.mark.parametrize("line", ["delete users ann", "set signups 7"])
+async def test_a_broken_pipe_before_a_write_is_a_failure(cli, monkeypatch, line):
+    def broken(*_):
+        raise BrokenPipeError
+
+    monkeypatch.setattr(TableAdmin, "_propose", broken)
+
+    assert "broken pipe" in failure(await cli(line), ExitCode.FAILURE)
+
+
 # ---- export ----------------------------------------------------------------------------------------------------------
 
 
@@ -246,16 +264,16 @@ async def test_a_deterministic_class_is_read_but_not_written(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "line",
+    ("line", "entry"),
     [
-        {"field": "visitors", "value": 0},
-        {"table": "old_users", "key": "ann", "value": 1},
-        {"table": "users", "key": "ann", "value": {**ANN, "nick": "annie"}},
+        ({"field": "visitors", "value": 0}, "visitors"),
+        ({"table": "old_users", "key": "ann", "value": 1}, "old_users"),
+        ({"table": "users", "key": "ann", "value": {**ANN, "nick": "annie"}}, "User.nick"),
     ],
     ids=["field", "table", "field of a record"],
 )
-async def test_import_says_what_to_do_with_a_retired_value(cli, line):
+async def test_import_rejects_a_name_that_the_class_neither_has_nor_retires(cli, line, entry):
     done = await cli("import - --overwrite", json.dumps(line).encode())
 
     assert done.returncode == ExitCode.USAGE
-    assert "If your class has retired it, remove it from the file" in done.stderr
+    assert f'add "{entry}" to its `retired=`' in done.stderr

@@ -2,6 +2,7 @@
 
 import enum
 import random
+import re
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
@@ -197,6 +198,24 @@ class User(NamedTuple):
 def test_a_wrong_retired_entry_is_named(retired, message):
     with pytest.raises(TypeError, match=message):
         release({"retired": retired}, users=Table[str, User])
+
+
+class Nicknamed(NamedTuple):
+    name: str
+    nick: str = ""
+
+
+@pytest.mark.parametrize(
+    ("entry", "meant"),
+    [("nick", "User.nick"), ("User.nik", "User.nick"), ("ntoes", "notes"), ("User.nick", None), ("visitors", None)],
+)
+async def test_a_refused_start_corrects_a_misspelled_entry(entry, meant):
+    pair = Pair(release(users=Table[str, Nicknamed], notes=TABLE))
+
+    with pytest.raises(WrongDirectory, match="may be a rename") as raised:
+        await pair.restart(release({"retired": [entry]}, users=Table[str, User], more=TABLE))
+
+    assert re.findall(r"did you mean '(.*?)'", str(raised.value)) == ([meant] if meant else [])
 
 
 # ---- conflicts -------------------------------------------------------------------------------------------------------
