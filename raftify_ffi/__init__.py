@@ -292,8 +292,16 @@ _EXPORTS: Final = {
     "cli": ("cli_main",),
     "compat": ("AbstractLogEntry", "AbstractStateMachine"),
 }
+#: `Raft.build` needs these modules for a class, and importing them there would block a running event loop. So each is
+#: imported once a program has used both names. A client never uses the first, nor a node of bytes the second.
+_PRELOADS: Final = {
+    ("Raft", "Replicated"): "_node.classes.class_driver",
+    ("Raft", "Timed"): "_node.classes.class_driver",
+    ("Raft", "kit"): "_node.classes.class_driver",
+    ("Raft", "Datastore"): "_node.classes.datastore_driver",
+}
 
-export_lazily(__name__, _EXPORTS, subpackages=("cli", "compat", "kit", "testing"))
+export_lazily(__name__, _EXPORTS, subpackages=("cli", "compat", "kit", "testing"), preloads=_PRELOADS)
 _register_old_modules()
 _register_process_hooks()
 

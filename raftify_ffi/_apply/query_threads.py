@@ -37,11 +37,9 @@ from .decimal_context import DecimalContext
 from .fast_queries import FastQueries
 from .query import Query, QueryEnvironment
 from .query_queue import Group, QueryQueue
-from .query_ticket import Ticket
+from .query_ticket import SLOW_QUERY_ADVICE, Ticket
 from .thread_limit import ThreadLimit
 
-#: The advice included in messages about slow queries.
-SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
 #: How long the event loop blocks on a thread, in seconds. Most queries finish within this time.
 _BLOCKING_WAIT_S: Final = 0.005
 #: Queries that take at least this many seconds are logged.

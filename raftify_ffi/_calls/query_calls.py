@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from .._apply.query_threads import SLOW_QUERY_ADVICE
+from .._apply.query_ticket import SLOW_QUERY_ADVICE
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
 from .._model.call_format import expecting
 from .._model.store import command_bytes

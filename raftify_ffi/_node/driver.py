@@ -23,12 +23,21 @@ from .services import NodeAccess, StoreServices
 
 
 def driver_for(original: object) -> StoreDriver:
-    """Raises `InvalidConfig` if the application's store is unusable."""
-    if isinstance(original, Replicated):
-        from .classes.class_driver import ClassDriver  # other nodes load neither the machine nor the checks
+    """Raises `InvalidConfig` if the application's store is unusable.
 
-        return ClassDriver(original)
-    return StoreDriver(original, inspect_store(original))
+    A node loads only its own driver. The package's `_PRELOADS` have usually imported that already.
+    """
+    if not isinstance(original, Replicated):
+        return StoreDriver(original, inspect_store(original))
+
+    if original.__raftify_rules__.is_datastore:
+        from .classes.datastore_driver import DatastoreDriver
+
+        return DatastoreDriver(original)
+
+    from .classes.class_driver import ClassDriver
+
+    return ClassDriver(original)
 
 
 class StoreDriver:

@@ -25,10 +25,10 @@ from .._replicated.api.classes import (
     Description,
     MethodDescription,
     ParameterDescription,
-    check_slow_patterns,
     fill,
     type_of,
 )
+from .._replicated.api.patterns import check_slow_patterns
 from .._util.escape import escape_json
 from . import _cluster, _decode, _options, _render, _values
 from ._exit import CliError, ExitCode, InvalidUsage, one_line

@@ -17,7 +17,8 @@ from .._errors import InvalidArgument
 from .._model.prepare import PrepareBatch, Proposal
 from .._model.store import Applied, placed
 from .._replicated.api.classes import Replicated, ResolvedPath, signature_of
-from .._replicated.api.nodes import Rejection, inactive_fields, new_machine
+from .._replicated.api.datastores import Rejection, new_machine
+from .._replicated.api.nodes import inactive_fields
 from ._states import State, snapshot_of, state_of_object
 
 

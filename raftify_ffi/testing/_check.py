@@ -13,7 +13,7 @@ from .. import Datastore, Replicated
 from .._apply.byte_store import inspect_store
 from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
-from .._replicated.api.nodes import new_machine
+from .._replicated.api.datastores import new_machine
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference

@@ -10,7 +10,7 @@ import msgspec
 from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._errors import WrongDirectory
-from .._replicated.api.nodes import (
+from .._replicated.api.datastores import (
     DatastoreMachine,
     as_recorded,
     merge,

@@ -13,7 +13,7 @@ import msgspec
 
 from .. import Replicated
 from .._replicated.api.classes import RESERVED_ATTRIBUTE
-from .._replicated.api.nodes import DatastoreMachine, stored_values
+from .._replicated.api.datastores import DatastoreMachine, stored_values
 from .._replicated.api.parts import TableBacked
 from .._util.models import is_model
 

@@ -1,11 +1,12 @@
-"""What a node does for a `Replicated` class. The rest of `_node/` reaches it only through `ClassDriver`.
+"""What a node does for a `Replicated` class. The rest of `_node/` reaches it only through the drivers.
 
 - `class_driver.py`: creates the next two for a node.
 - `class_services.py`: the steps of a start and a stop. `class_caller.py` and `query_batches.py`: typed calls.
-- `datastore_services.py`: adds the check of a datastore's schema to those steps. `schema_file.py`: its last schema.
 - `class_host.py`: what the machine uses of its node. `final_snapshot.py`: the snapshot of a graceful stop.
 - `maintenance.py`: the background work, which includes `initial_state.py`, `size_monitor.py` and `eviction.py`.
 - `alarm_clock.py`, `leader_contact.py` and `unreported_time.py`: the time for alarms.
 - `release_checks.py`: owns `changed_code.py` and `replay_check.py`, which uses `hash_writer.py` and `own_replay.py`.
 - `development_advice.py`: what to add to the refusal of a release.
+- `datastore_driver.py`, `datastore_services.py` and `datastore_host.py`: what a datastore adds, such as the check of its
+  schema. `schema_file.py`: its last schema. Other classes do not load these.
 """

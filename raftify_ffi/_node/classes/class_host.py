@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from ..._apply.faults import LocalFault
@@ -13,11 +11,10 @@ from ..._checks.mistakes.findings import Finding
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node import NativeNode
-from ..._replicated.api.nodes import LoggedActivation, Machine, MachineHost, StoredSchema, answer_admin_query
+from ..._replicated.api.nodes import LoggedActivation, Machine, MachineHost
 from ..running import RunningNode
 from ..store_reports import StoreReports
 from .release_checks import ReleaseChecks
-from .schema_file import save_schema
 
 _STATUS_POLL_INTERVAL_S: Final = 0.01
 
@@ -41,7 +38,6 @@ class ClassHost(MachineHost):
         self._size = machine.size
         self._reports = reports
         self._last_index = last_index
-        self._batches = 0
         self.finder = self.mistake_checks = MistakeFinder(self._report_finding)
         if checks is not None:
             self.code_checks = checks.code
@@ -70,31 +66,13 @@ class ClassHost(MachineHost):
         self._reports.set_notice("mistakes", self.finder.findings.notice(), is_alarm=False)
 
     def answer_admin_query(self, data: bytes) -> bytes:
+        from ..._replicated.api.datastores import answer_admin_query  # most deterministic classes never need it
+
         return answer_admin_query(self._machine, data)
 
     def report_query_error(self, error: Exception) -> None:
         if self._node.applier is not None:
             self._node.applier.tracebacks.report("a query", error)
-
-    def report_command_error(self, error: BaseException) -> None:
-        if self._node.applier is not None:
-            self._node.applier.tracebacks.report("a command", error, "Its changes were undone")
-
-    def save_schema(self, stored: StoredSchema) -> None:
-        if self._node.directory is not None:
-            with suppress(OSError):  # the next start then checks its release only when it has caught up
-                save_schema(Path(self._node.directory), stored)
-
-    def report_schema_conflict(self, text: str) -> None:
-        self._reports.set_notice("schema", text, is_alarm=True)
-
-    def report_duplicates(self, text: str) -> None:
-        self._reports.set_notice("duplicates", text, is_alarm=False)
-
-    def note_running_batch(self) -> None:
-        self._batches += 1
-        with suppress(RaftError):  # the node has stopped
-            self._native.report_prepare_taken(self._batches)
 
     def refresh_quota(self) -> None:
         quota = self._node.status().quota

@@ -24,6 +24,7 @@ from .release_checks import ReleaseChecks
 
 class ClassServices(StoreServices):
     takes_final_snapshot = True
+    _host_class = ClassHost
 
     def __init__(self, access: NodeAccess, machine: Machine) -> None:
         super().__init__(access, machine)
@@ -58,7 +59,7 @@ class ClassServices(StoreServices):
     def attach(self, native: NativeNode, status: NativeStatus) -> None:
         node, machine = self._node, self._machine
         last_index = max(status.held_index, status.snapshot_index)
-        host = ClassHost(node, native, machine, self._checks, self._reports, last_index)
+        host = self._host_class(node, native, machine, self._checks, self._reports, last_index)
         host.max_proposal_size = self._config.max_proposal_size
 
         if self._checks is not None:

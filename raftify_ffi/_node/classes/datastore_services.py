@@ -13,10 +13,11 @@ from typing import Final
 from ..._bridge.stored_version import StoredVersion, stored_version
 from ..._errors import RaftError, StorageError, WrongDirectory, plain_copy
 from ..._ffi.offline import inspect
-from ..._replicated.api.nodes import DatastoreMachine
+from ..._replicated.api.datastores import DatastoreMachine
 from ..._util.threads import in_thread
 from ..services import NodeAccess
 from .class_services import ClassServices
+from .datastore_host import DatastoreHost
 from .development_advice import add_development_advice, with_development_advice
 from .schema_file import load_schema
 
@@ -25,6 +26,7 @@ _MAX_INSPECTED_ENTRIES: Final = 16
 
 
 class DatastoreServices(ClassServices):
+    _host_class = DatastoreHost
     _machine: DatastoreMachine
 
     def __init__(self, access: NodeAccess, machine: DatastoreMachine) -> None:

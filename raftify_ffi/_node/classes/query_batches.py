@@ -16,8 +16,7 @@ from contextvars import Context, copy_context
 from functools import partial
 
 from ..._apply.query import Query, Work
-from ..._apply.query_threads import SLOW_QUERY_ADVICE
-from ..._apply.query_ticket import Ticket, wait_before_deadline
+from ..._apply.query_ticket import SLOW_QUERY_ADVICE, Ticket, wait_before_deadline
 from ..._bridge.reads import Barrier
 from ..._errors import OverloadTimeout, RaftError, RaftTimeout, plain_copy
 from ..._ffi.timeouts import span

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec import msgpack
 
-from ..._replicated.api.nodes import StoredSchema
+from ..._replicated.api.datastores import StoredSchema
 
 FILE_NAME: Final = "schema.bin"
 _CHECKSUM_BYTES: Final = 4

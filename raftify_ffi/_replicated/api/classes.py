@@ -2,7 +2,6 @@
 
 from ..codec.additions import fill
 from ..codec.compare import field_names, identical, loss
-from ..codec.patterns import check_slow_patterns
 from ..codec.type_text import type_of
 from ..codec.validation import contents
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
@@ -44,7 +43,6 @@ __all__ = [
     "Signature",
     "check_no_defaults",
     "check_older_caller",
-    "check_slow_patterns",
     "contents",
     "describe_method",
     "field_names",

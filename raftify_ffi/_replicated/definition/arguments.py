@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping
 from functools import cache, cached_property, partial
-from typing import Any, Final, Protocol, Union
+from typing import TYPE_CHECKING, Any, Final, Protocol, Union
 
 import msgspec
 from msgspec import inspect as seen
@@ -18,12 +18,14 @@ from ..codec.compare import identical, loss
 from ..codec.complete import CompletenessCheck
 from ..codec.json_type import check_argument_depth
 from ..codec.lossless import LosslessEncoder
-from ..codec.patterns import PatternCheck
 from ..codec.type_info import slow_patterns_in, without_patterns
 from ..codec.validation import check_shape, compare_shapes, keeps_shape
 from ..codec.values import has_offsets, is_exact
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from ..formats import LINEAR_PATTERN_FORMAT, MIXED_SLOTS_FORMAT
+
+if TYPE_CHECKING:
+    from ..codec.patterns import PatternCheck
 
 #: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
 #: take long enough for the leader to count as hung.
@@ -74,7 +76,7 @@ class ArgumentCodec:
         declared = [(name, kind.annotation) for name, kind in kinds.items()]
         received = msgspec.defstruct("Arguments", declared, forbid_unknown_fields=True)
         declared_info = _info_of(received, kinds)
-        self._patterns = PatternCheck(declared_info, slow_patterns_in(declared_info)) or None
+        self._patterns = _pattern_check(declared_info)
         if self._patterns is not None:
             self._decode_backtracking = _decoder_of(received, kinds, is_call=True)
             kinds = {name: _without_slow_patterns(kind) for name, kind in kinds.items()}
@@ -185,6 +187,16 @@ class ArgumentCodec:
 def _accepts_slots(state: Any) -> bool:
     """Whether a dataclass may mix slots and a `__dict__`. Older entries must replay as refused."""
     return bool(state.__dict__[RESERVED_ATTRIBUTE]._format >= MIXED_SLOTS_FORMAT or RUNNING.asks)
+
+
+def _pattern_check(info: seen.Type) -> PatternCheck | None:
+    strings = slow_patterns_in(info)
+    if not strings:
+        return None
+
+    from ..codec.patterns import PatternCheck  # few classes need its matcher
+
+    return PatternCheck(info, strings) or None
 
 
 def _without_slow_patterns(kind: Kind) -> Kind:

@@ -17,7 +17,7 @@ from raftify_ffi import (
     RaftServiceClient,
     Refused,
 )
-from raftify_ffi._apply.query_threads import SLOW_QUERY_ADVICE
+from raftify_ffi._apply.query_ticket import SLOW_QUERY_ADVICE
 from support.harness import nodes_in_one_loop, wait_settled
 from support.node.slow_queries import Gate, Purse
 from support.node.slow_queries import gate as gate

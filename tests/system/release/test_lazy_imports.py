@@ -24,6 +24,7 @@ from support.running.processes import run_command
 NODE_MODULES = {
     "http.server",
     "raftify_ffi._apply.applier",
+    "raftify_ffi._apply.query_threads",
     "raftify_ffi._checks",
     "raftify_ffi._model.config",
     "raftify_ffi._model.events",
@@ -88,6 +89,7 @@ def test_importing_the_clients_loads_no_node_and_inspects_no_class(tmp_path):
     program = "from raftify_ffi import connect_blocking; from raftify_ffi.kit import SharedState, connect_blocking, on"
     modules, methods = loaded_by(program, tmp_path)
     assert (modules & {*NODE_MODULES, *OPTIONAL_MODULES, "click"}, methods) == (set(), set())
+    assert "raftify_ffi._replicated.codec.patterns" not in modules
 
 
 BYTE_STORE = """
@@ -125,6 +127,32 @@ with Raft.build_blocking(1, "127.0.0.1:0", store, config=Config(log_dir="data", 
 """
     modules, _ = loaded_by(program, tmp_path)
     assert modules & CLASS_MODULES == expected
+    assert "raftify_ffi._replicated.datastore" not in modules
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "Raft, Replicated as Base",
+        "Datastore as Base, Raft",
+        pytest.param("Timed as Base, Raft", marks=pytest.mark.deep),
+    ],
+)
+def test_building_the_node_of_a_class_imports_nothing(names, tmp_path):
+    program = f"""
+        import sys
+        from raftify_ffi import {names}
+
+        class Counter(Base):
+            total: int = 0
+
+            def on_alarm(self, name): ...
+
+        before = set(sys.modules)
+        Raft.build(1, "127.0.0.1:0", Counter())
+        print(sorted(sys.modules.keys() - before))
+    """
+    assert output_of(program, tmp_path) == "[]\n"
 
 
 def test_the_index_of_commands_matches_their_modules():

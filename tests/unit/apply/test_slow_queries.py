@@ -21,7 +21,7 @@ from raftify_ffi import (
     connect_blocking,
 )
 from raftify_ffi._apply import fast_queries, query_threads
-from raftify_ffi._apply.query_threads import SLOW_QUERY_ADVICE
+from raftify_ffi._apply.query_ticket import SLOW_QUERY_ADVICE
 from support.harness import one_node
 from support.node.slow_queries import Gate, Purse
 from support.node.slow_queries import gate as gate

@@ -1,0 +1,16 @@
+"""What a node uses for a datastore."""
+
+from __future__ import annotations
+
+from ..._replicated.api.datastores import DatastoreMachine
+from ..services import NodeAccess
+from .class_driver import ClassDriver
+from .datastore_services import DatastoreServices
+
+
+class DatastoreDriver(ClassDriver):
+    _machine_class = DatastoreMachine
+    store: DatastoreMachine
+
+    def new_services(self, access: NodeAccess) -> DatastoreServices:
+        return DatastoreServices(access, self.store)
