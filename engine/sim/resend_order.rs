@@ -31,6 +31,8 @@ struct Connection {
     unread: VecDeque<InSession>,
     /// The sequence number of each call that the node has read.
     calls: BTreeMap<Token, u64>,
+    /// When the node ends each call. Clients up to 0.6.0 limit their attempts that way.
+    attempt_timeout: Option<u64>,
 }
 
 /// A session with [`COUNT`] concurrent commands.
@@ -64,7 +66,7 @@ impl Client {
         let first_open = self.unanswered.first().copied().unwrap_or(0);
         let place = |sequence: &u64| InSession { session: self.session, sequence: *sequence, first_open, attempt };
         let unread = self.unanswered.iter().map(place).collect();
-        Connection { node, account: self.budget.account(), unread, calls: BTreeMap::new() }
+        Connection { node, account: self.budget.account(), unread, calls: BTreeMap::new(), attempt_timeout: None }
     }
 
     /// Lets the node read some commands.
@@ -72,7 +74,7 @@ impl Client {
         for place in connection.unread.drain(..count.min(connection.unread.len())) {
             let request = Request::ProposeInSession(place, machine::encode(self.base + place.sequence, 0).into());
             let token = self.world.ask_by(connection.node, Op::Other, None, |core, token| {
-                core.submit_for(&connection.account, token, request, None)
+                core.submit_for(&connection.account, token, request, connection.attempt_timeout)
             });
             connection.calls.insert(token.unwrap(), place.sequence);
         }
@@ -172,6 +174,27 @@ fn s39_a_copy_from_a_silent_member_does_not_keep_the_commands_of_a_client_that_h
     client.end(second);
     client.world.run_for(10 * SECOND);
     assert!(client.applied().len() < 100, "{:?}", client.applied());
+}
+
+#[test]
+fn s39_an_attempt_that_has_timed_out_does_not_keep_a_cancelled_command() {
+    for (old_node, new_node) in [(1, 2), (2, 1), (2, 2), (2, 3)] {
+        let mut client = Client::new(1);
+        client.world.clients.costs.values_mut().for_each(|cost| *cost = 5 * COST);
+        let mut old = Connection { attempt_timeout: Some(SECOND), ..client.connect(old_node) };
+        client.read(&mut old, usize::MAX);
+        client.world.run_for(SECOND + 100 * MILLI);
+
+        // Both connections stay open.
+        let mut new = client.connect(new_node);
+        client.read(&mut new, usize::MAX);
+        client.world.run_for(10 * MILLI);
+        let tokens: Vec<Token> = new.calls.into_keys().collect();
+        client.world.forget_calls(new_node, &[], &tokens);
+
+        client.world.run_for(10 * SECOND);
+        assert!(client.applied().len() < 100, "{old_node} {new_node}: {:?}", client.applied());
+    }
 }
 
 fn seeds() -> impl Iterator<Item = u64> {

@@ -72,10 +72,15 @@ pub(crate) fn reported_departure(report: &DepartureReport, request: u64) -> Opti
     }
 }
 
-/// Whether this leader would hear of it if the caller of this copy went.
-fn would_hear_of_departure(local: &Local, peers: &PeerTable, requests: &Requests, waiter: Waiter) -> bool {
+/// Whether this copy keeps a command whose newest copy has ended with `departure`. It does if this leader would hear of
+/// it when its own caller goes.
+fn keeps_command(local: &Local, peers: &PeerTable, requests: &Requests, waiter: Waiter, departure: Departure) -> bool {
     if waiter.forward.is_none() {
         return requests.get(waiter.origin.sequence).is_some();
+    }
+    // The earlier attempt may have timed out on its member, which then never hears of the cancellation.
+    if departure == Departure::Cancelled {
+        return false;
     }
     let member = waiter.origin.node;
     let is_responding = peers.info(member).is_some_and(|info| local.is_recent(info.at));
@@ -112,10 +117,12 @@ impl PrepareStep {
                 continue;
             }
 
-            let mut others = command.waiters.iter().filter(|it| ended.iter().all(|gone| gone.origin != it.origin));
-            let has_other_copy = others.any(|other| would_hear_of_departure(local, peers, requests, *other));
+            let has_other_copy = |departure| {
+                let mut others = command.waiters.iter().filter(|it| ended.iter().all(|gone| gone.origin != it.origin));
+                others.any(|other| keeps_command(local, peers, requests, *other, departure))
+            };
             match command.waiters.last().and_then(|newest| departure_of(*newest)) {
-                Some(departure) if !has_other_copy => {
+                Some(departure) if !has_other_copy(departure) => {
                     by_caller.entry(command.caller).or_default().insert(ticket, departure);
                 }
                 _ => still_wanted.push((ticket, ended)),
