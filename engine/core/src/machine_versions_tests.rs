@@ -288,6 +288,18 @@ fn s22_a_node_whose_program_lacks_the_version_says_why_and_takes_no_calls() {
 }
 
 #[test]
+fn s22_an_application_that_has_dropped_the_active_version_is_told_each_way_out() {
+    let error = with_program(leader(3, true), "1,2").status().error;
+    assert_eq!(error, None);
+
+    let error = changed("2").status().error.unwrap();
+    for way_out in ["`Since`", "`before=`", "`Datastore` needs a new `version=` only for a migration", "keep version 1"]
+    {
+        assert!(error.contains(way_out), "{error}");
+    }
+}
+
+#[test]
 fn s22_a_leader_that_cannot_serve_hands_over_to_a_member_that_can() {
     for (second, third, successor) in [("1,2", "1", Some(2)), ("1", "1,2", Some(3)), ("1", "1", None)] {
         let mut core = changed("1");
