@@ -35,6 +35,7 @@ _OLDEST_CRYPTOGRAPHY: Final = 42
 _ROLE_PREFIX: Final = "raftify-role:"
 _FILE_NAME_PATTERN: Final = re.compile(r"(?!ca$)(?!.*-key$)[A-Za-z0-9][A-Za-z0-9._-]*")
 CA_DAYS: Final = 3650
+_SUPPORTED_CURVES: Final = ("secp256r1", "secp384r1")
 _CERTIFICATE_PATTERN: Final = re.compile(rb"-----BEGIN (?:X509 )?CERTIFICATE-----.*?-----END [^-]*-----", re.DOTALL)
 _HOST_NAME_PATTERN: Final = re.compile(
     r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_-]{0,62})(\.[A-Za-z0-9_]([A-Za-z0-9_-]{0,62}))*"
@@ -123,10 +124,30 @@ def _read_certificates(path: Path) -> list[x509.Certificate]:
             warnings.simplefilter("ignore", CryptographyDeprecationWarning)
             found.append(x509.load_pem_x509_certificate(section))
     if not found:
+        _reject_trust_settings(path)
         raise CliError(
             f"{path}: not a valid certificate in PEM format; restore the file, or convert it with openssl x509"
         )
     return found
+
+
+def _reject_trust_settings(path: Path) -> None:
+    """Raises if the file has sections that are skipped, here as on the nodes. Call this if the others do not suffice."""
+    if b"-----BEGIN TRUSTED CERTIFICATE-----" not in _read_pem(path):
+        return
+    file = shlex.quote(str(path))
+    raise CliError(
+        f"{path}: its TRUSTED CERTIFICATE sections are not read; convert it with `openssl crl2pkcs7 -nocrl -certfile "
+        f"{file} | openssl pkcs7 -print_certs -out new.pem`, and replace it with new.pem"
+    )
+
+
+def _check_curve(path: Path, key: ec.EllipticCurvePrivateKey, remedy: str) -> None:
+    if key.curve.name not in _SUPPORTED_CURVES:
+        raise CliError(
+            f"{path}: the key's curve is {key.curve.name}, but nodes support only P-256 and P-384, and would reject "
+            f"the certificate; {remedy}"
+        )
 
 
 def _belongs_to(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> bool:
@@ -167,6 +188,7 @@ class Authority:
         # While a CA is replaced or renewed, the file has several.
         matching = [certificate for certificate in trusted if _belongs_to(certificate, key)]
         if not matching:
+            _reject_trust_settings(directory / "ca.pem")
             raise CliError(f"{directory}: ca-key.pem does not match ca.pem; restore the matching key")
         self._signer = key
         self._ca: x509.Certificate = max(matching, key=lambda certificate: certificate.not_valid_after_utc)
@@ -300,7 +322,10 @@ class Authority:
         elif self._ca.not_valid_after_utc <= self._now:
             raise CliError(self.expiry_warning())
         else:
-            certificate, made = self._issue(name, hosts, role, self._key(name)[0]), True
+            _check_curve(self.directory / "ca-key.pem", self._signer, "use another directory, to create a new CA")
+            key, _ = self._key(name)
+            _check_curve(self.directory / f"{name}-key.pem", key, "remove the file, and run this command again")
+            certificate, made = self._issue(name, hosts, role, key), True
         return {
             "name": name,
             "hosts": list(hosts),

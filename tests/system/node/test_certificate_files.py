@@ -10,7 +10,7 @@ import pytest
 
 from raftify_ffi import Raft, RaftServiceClient, TlsConfig, TlsError
 from support.harness import free_addrs, nodes_in_one_loop, quick_config
-from support.infrastructure.chains import LOOPBACK, issue, issue_ca, save
+from support.infrastructure.chains import LOOPBACK, Issued, issue, issue_ca, save
 from support.plugins.skips import need
 from support.polling import TIMEOUT
 from support.running.processes import run_command
@@ -167,6 +167,7 @@ PKCS7_IN_BER = (
 )
 AS_MICROSOFT_LABELS_IT = "sed s/PKCS7/CERTIFICATE/ store > labelled && mv labelled store"
 OTHER_CA = "openssl req -x509 -key key.pem -subj /CN=other | openssl x509"
+AS_X509 = "sed 's/ CERTIFICATE-/ X509 CERTIFICATE-/'"
 TRUSTSTORE = "keytool -importcert -noprompt -file ca.pem -keystore store -storepass secret"
 JKS = (
     f"{EXPORT}.p12 && keytool -importkeystore -srckeystore store.p12 -srcstorepass secret -destkeystore store "
@@ -180,6 +181,10 @@ JKS = (
         ("ca", "openssl x509 -in ca.pem -outform DER -out store", "a certificate in DER format"),
         ("ca", "openssl x509 -in ca.pem -trustout -out store", "trust settings"),
         ("ca", f"{OTHER_CA} -trustout > store && openssl x509 -in ca.pem -trustout >> store", "trust settings"),
+        ("ca", f"{OTHER_CA} > store && openssl x509 -in ca.pem -trustout >> store", "TRUSTED CERTIFICATE sections"),
+        ("ca", f"{OTHER_CA} > store && {AS_X509} ca.pem >> store", "X509 CERTIFICATE sections"),
+        ("cert", f"{AS_X509} cert.pem > store", "labelled X509 CERTIFICATE"),
+        ("cert", "openssl x509 -in cert.pem -trustout | cat - ca.pem > store", "TRUSTED CERTIFICATE sections"),
         ("cert", PKCS7, "PKCS#7"),
         ("cert", f"{PKCS7} && {AS_MICROSOFT_LABELS_IT}", "PKCS#7"),
         ("ca", f"{PKCS7} && {AS_MICROSOFT_LABELS_IT}", "PKCS#7"),
@@ -207,6 +212,27 @@ async def test_the_conversion_in_an_error_cures_it(directory: Path, setting: str
     shell(directory, (PASSWORDS if has_password else "") + command_in(message))
     converted = directory / CONVERTED[setting]
     await assert_works(directory, replace(files_in(directory), **{setting: converted}))
+
+
+async def test_a_skipped_section_is_named_only_by_a_connection_that_fails(tmp_path: Path) -> None:
+    root = issue_ca("root")
+    issuer = issue_ca("issuer", root)
+    node = issue("node", issuer, LOOPBACK)
+
+    def with_trusted_section(setting: str, plain: Issued, skipped: Issued) -> TlsConfig:
+        file = tmp_path / f"{setting}-with-trust.pem"
+        file.write_bytes(plain.pem + skipped.pem.replace(b" CERTIFICATE-", b" TRUSTED CERTIFICATE-"))
+        return replace(tls, **{setting: file})
+
+    async def assert_names_section(addr: str, files: TlsConfig) -> None:
+        with pytest.raises(TlsError, match=r"TRUSTED CERTIFICATE sections of .*-with-trust\.pem are not read"):
+            async with RaftServiceClient.connect(addr, tls=files) as client:
+                await client.propose(b"a=1", timeout=TIMEOUT)
+
+    tls = save(tmp_path, node, [node, issuer], [root])
+    async with nodes_in_one_loop(tmp_path, 1, KeyValue, tls=with_trusted_section("ca", root, issuer)) as (raft,):
+        await assert_names_section(raft.addr, with_trusted_section("cert", node, issuer))
+        await assert_names_section(raft.addr, with_trusted_section("ca", issue_ca("other"), root))
 
 
 async def test_the_conversions_of_one_keystore_do_not_overwrite_each_other(directory: Path) -> None:

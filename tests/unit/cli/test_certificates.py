@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftify_ffi import RaftServiceClient, TlsConfig
 from raftify_ffi.cli._certificates import Authority, parse_hosts
@@ -146,6 +147,32 @@ def test_the_ca_that_matches_the_key_and_lasts_longest_signs(tmp_path: Path, pos
 
     assert json.loads(tls_init(tmp_path, "a=127.0.0.1").stdout)["warning"] is None
     x509.load_pem_x509_certificate((tmp_path / "ca/a.pem").read_bytes()).verify_directly_issued_by(ours.certificate)
+
+
+@pytest.mark.parametrize("curve", [ec.SECP521R1(), ec.SECP256K1()], ids=lambda curve: curve.name)
+@pytest.mark.parametrize("owner", ["ca", "a"])
+def test_no_certificate_is_issued_that_nodes_reject_for_a_curve(
+    tmp_path: Path, owner: str, curve: ec.EllipticCurve
+) -> None:
+    unsupported = issue_ca("ours", key=ec.generate_private_key(curve))
+    (tmp_path / f"{owner}-key.pem").write_bytes(unsupported.key_pem)
+    if owner == "ca":
+        (tmp_path / "ca.pem").write_bytes(unsupported.pem)
+
+    with pytest.raises(CliError, match=f"{owner}-key.pem: the key's curve is {curve.name}"):
+        Authority(tmp_path, 30).provide("a", ["127.0.0.1"], "node")
+    assert not (tmp_path / "a.pem").exists()
+
+
+@pytest.mark.parametrize("other_count", [0, 1])
+def test_a_ca_with_trust_settings_is_not_called_damaged_or_foreign(tmp_path: Path, other_count: int) -> None:
+    ours = issue_ca("ours")
+    labelled = ours.pem.replace(b" CERTIFICATE-", b" TRUSTED CERTIFICATE-")
+    (tmp_path / "ca.pem").write_bytes(issue_ca("other").pem * other_count + labelled)
+    (tmp_path / "ca-key.pem").write_bytes(ours.key_pem)
+
+    with pytest.raises(CliError, match="TRUSTED CERTIFICATE sections are not read"):
+        Authority(tmp_path, 30)
 
 
 def test_a_lifetime_that_the_ca_cuts_short_is_reported(tmp_path: Path) -> None:

@@ -18,6 +18,9 @@ use super::pem;
 use super::subject::value_of;
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout new-key.pem";
+/// The PEM labels of certificates that OpenSSL reads, and rustls skips.
+const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
+const LEGACY_LABEL: &str = "X509 CERTIFICATE";
 /// How the formats JKS and JCEKS start.
 const JAVA_MAGICS: [[u8; 4]; 2] = [[0xfe, 0xed, 0xfe, 0xed], [0xce; 4]];
 
@@ -98,7 +101,7 @@ pub fn decrypt_key(path: &Path) -> String {
 pub fn conversion(path: &Path, bytes: &[u8], wanted: Content) -> Option<String> {
     let (file, out) = (shell_path(path), wanted.new_file());
     let text = pem::normalized(bytes);
-    let has_label = |label: &str| String::from_utf8_lossy(&text).contains(&format!("-----BEGIN {label}-----"));
+    let has_label = |label: &str| pem::has_section(&text, label);
     let from_pkcs12 = |file: &str| match wanted {
         Content::Chain => format!("openssl pkcs12 -in {file} -nokeys -out {out}"),
         Content::Cas => format!("openssl pkcs12 -in {file} -nokeys -cacerts -out {out}"),
@@ -123,11 +126,8 @@ pub fn conversion(path: &Path, bytes: &[u8], wanted: Content) -> Option<String> 
             ("a PKCS#7 bundle", format!("openssl pkcs7 -inform DER -in {file} -print_certs -out {out}"))
         }
         _ if has_label("PKCS7") => return Some(pkcs7_conversion(path, wanted)),
-        _ if has_label("TRUSTED CERTIFICATE") => {
-            // openssl x509 would convert only the first one.
-            let command = format!("openssl crl2pkcs7 -nocrl -certfile {file} | openssl pkcs7 -print_certs -out {out}");
-            ("a certificate with OpenSSL's trust settings", command)
-        }
+        _ if has_label(TRUSTED_LABEL) => ("a certificate with OpenSSL's trust settings", relabelling(path, wanted)),
+        _ if has_label(LEGACY_LABEL) => ("labelled X509 CERTIFICATE", relabelling(path, wanted)),
         _ if has_label("CERTIFICATE REQUEST") || has_label("NEW CERTIFICATE REQUEST") => {
             return Some("it is a certificate request; have your CA sign it, and use the result".into());
         }
@@ -137,6 +137,24 @@ pub fn conversion(path: &Path, bytes: &[u8], wanted: Content) -> Option<String> 
         _ => return None,
     };
     Some(format!("it is {format}; convert it with `{command}`"))
+}
+
+/// Says which certificates of a file are skipped because of their label, and how to convert them. Skipping is no error,
+/// because the others may suffice. Reading them would ignore their trust settings, which can mark a CA as distrusted.
+pub fn skipped_sections(path: &Path, bytes: &[u8], wanted: Content) -> Option<String> {
+    let text = pem::normalized(bytes);
+    let label = [TRUSTED_LABEL, LEGACY_LABEL].into_iter().find(|label| pem::has_section(&text, label))?;
+    Some(format!(
+        "the {label} sections of {} are not read, so if you need them, convert the file with `{}`",
+        path.display(),
+        relabelling(path, wanted)
+    ))
+}
+
+/// Returns a command that writes all certificates of a file as plain ones. `openssl x509` would convert only the first.
+fn relabelling(path: &Path, wanted: Content) -> String {
+    let (file, out) = (shell_path(path), wanted.new_file());
+    format!("openssl crl2pkcs7 -nocrl -certfile {file} | openssl pkcs7 -print_certs -out {out}")
 }
 
 pub fn is_pkcs7(der: &[u8]) -> bool {

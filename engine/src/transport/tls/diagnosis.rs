@@ -14,7 +14,7 @@ use x509_parser::oid_registry::{
 use x509_parser::time::ASN1Time;
 
 use super::certificate::{Certificate, Chain};
-use super::fault::{listed, Cure, Fault};
+use super::fault::{listed, with_note, Cure, Fault};
 use super::key_type::{oid_name, SUPPORTED_KEYS};
 use super::names::{constraint_fault, host_fault};
 use super::subject::{has_lookalike, quoted};
@@ -42,10 +42,11 @@ pub fn diagnose(trust: &Trust, chain: &Chain<'_>, purpose: Purpose<'_>, now: Uni
         return host_fault(leaf, host);
     }
 
-    match signed.first().copied().or(attempts.first()) {
-        Some(attempt) => attempt.verify().err().map(|error| attempt.explain(&error)),
-        None => Some(missing_issuer(paths.last()?.last()?, chain, &cas)),
-    }
+    let fault = match signed.first().copied().or(attempts.first()) {
+        Some(attempt) => attempt.explain(&attempt.verify().err()?),
+        None => missing_issuer(paths.last()?.last()?, chain, &cas),
+    };
+    Some(Fault { advice: with_note(fault.advice, trust.skipped.as_deref()), ..fault })
 }
 
 /// Returns the fault for which the other side has sent `alert`, although this side's CAs do not show it. The other

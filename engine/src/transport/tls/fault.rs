@@ -43,6 +43,14 @@ impl Fault {
     }
 }
 
+/// Appends the note about the skipped sections of a file, if it has any.
+pub fn with_note(message: String, note: Option<&str>) -> String {
+    match note {
+        Some(note) => format!("{message}; {note}"),
+        None => message,
+    }
+}
+
 /// Spells out the variant of an error: `BadRecordMac` becomes "bad record mac".
 pub fn words(error: &impl Debug) -> String {
     let mut text = String::new();

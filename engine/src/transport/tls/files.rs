@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 use super::certificate::{Certificate, Chain};
 use super::commands::{self, Content};
 use super::diagnosis::{ca_as_leaf, parse_fault};
-use super::fault::{Cure, Fault};
+use super::fault::{with_note, Cure, Fault};
 use super::identity::Identity;
 use super::key::Key;
 use super::key_type::SUPPORTED_KEYS;
@@ -39,6 +39,12 @@ pub struct Loaded {
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
     pub own: Arc<OwnChain>,
+}
+
+struct CertificateFile {
+    all: Vec<CertificateDer<'static>>,
+    /// Says which sections were not read, if any.
+    skipped: Option<String>,
 }
 
 fn of_file(field: &str, path: &Path, what: impl std::fmt::Display) -> Error {
@@ -84,22 +90,27 @@ pub fn check(files: &TlsFiles) -> Result<()> {
 /// Errors: `Tls` with field and path.
 pub fn load(files: &TlsFiles, host: Option<&ServerName<'static>>) -> Result<Loaded> {
     let provider = Arc::new(ring::default_provider());
-    let chain = certificates("tls_cert", &files.cert, Content::Chain)?;
+    let CertificateFile { all: chain, skipped } = certificates("tls_cert", &files.cert, Content::Chain)?;
     let key = key(&files.key)?;
     let verifier = Arc::new(verifier(&files.ca, &provider)?);
-    let (certified, leaf_number) = key.certified(&chain).ok_or_else(|| mismatch(files, &key, &chain, host))?;
+    let noted = |mut error: Error| {
+        error.message = with_note(error.message, skipped.as_deref());
+        error
+    };
+    let (certified, leaf_number) = key.certified(&chain).ok_or_else(|| noted(mismatch(files, &key, &chain, host)))?;
 
     let own = Arc::new(OwnChain {
         cert_path: files.cert.clone(),
         key_path: files.key.clone(),
         chain: certified.cert.clone(),
         leaf_number,
+        skipped: skipped.clone(),
         host: host.cloned(),
         verifier: Arc::clone(&verifier),
         loaded_at: UnixTime::now(),
     });
     if let Some(host) = host {
-        check_own(files, &own, host)?;
+        check_own(files, &own, host).map_err(noted)?;
     }
 
     let certified = Arc::new(SingleCertAndKey::from(certified));
@@ -127,13 +138,13 @@ pub fn load(files: &TlsFiles, host: Option<&ServerName<'static>>) -> Result<Load
 }
 
 fn verifier(path: &Path, provider: &Arc<CryptoProvider>) -> Result<Verifier> {
-    let cas = certificates("tls_ca", path, Content::Cas)?;
+    let CertificateFile { all: cas, skipped } = certificates("tls_ca", path, Content::Cas)?;
     let mut roots = RootCertStore::empty();
     for (number, ca) in (1..).zip(&cas) {
         let malformed = |_| of_file("tls_ca", path, format_args!("certificate {number} {}", Fault::malformed()));
         roots.add(ca.clone()).map_err(malformed)?;
     }
-    Verifier::new(cas, roots, provider).map_err(|e| of_file("tls_ca", path, e))
+    Verifier::new(cas, skipped, roots, provider).map_err(|e| of_file("tls_ca", path, e))
 }
 
 /// Explains why `key` works with no certificate of `chain`.
@@ -218,7 +229,7 @@ fn key(path: &Path) -> Result<Key> {
     Err(of_file("tls_key", path, why))
 }
 
-fn certificates(field: &str, path: &Path, wanted: Content) -> Result<Vec<CertificateDer<'static>>> {
+fn certificates(field: &str, path: &Path, wanted: Content) -> Result<CertificateFile> {
     let bytes = read(field, path)?;
     let all: Vec<_> = CertificateDer::pem_slice_iter(&pem::normalized(&bytes))
         .collect::<Result<_, _>>()
@@ -232,7 +243,7 @@ fn certificates(field: &str, path: &Path, wanted: Content) -> Result<Vec<Certifi
         let advice = other_format(path, &bytes, wanted);
         return Err(of_file(field, path, format_args!("contains no certificate in PEM format (CERTIFICATE){advice}")));
     }
-    Ok(all)
+    Ok(CertificateFile { all, skipped: commands::skipped_sections(path, &bytes, wanted) })
 }
 
 /// Returns the end of the message about a file without the `wanted` PEM sections.

@@ -58,7 +58,7 @@ fn messages([leaf, issuer, root, key]: [Vec<u8>; 4]) -> Vec<String> {
     }
 
     let algorithms = ring::default_provider().signature_verification_algorithms.all;
-    let trust = Trust { cas: vec![root.into()], algorithms };
+    let trust = Trust { cas: vec![root.into()], skipped: None, algorithms };
     let (chain, now) = (Chain::parse(&ders, 1), UnixTime::now());
     let host = ServerName::try_from("b.example").unwrap();
     let purpose = Purpose::Server(&host);

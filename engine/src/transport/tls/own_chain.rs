@@ -22,6 +22,8 @@ pub struct OwnChain {
     pub chain: Vec<CertificateDer<'static>>,
     /// The position of the key's certificate in the file, from 1.
     pub leaf_number: usize,
+    /// Says which sections of the file were not read, if any.
+    pub skipped: Option<String>,
     /// The name that other nodes expect in this node's certificate; `None` for a client.
     pub host: Option<ServerName<'static>>,
     pub verifier: Arc<Verifier>,

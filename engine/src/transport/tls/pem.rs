@@ -34,6 +34,11 @@ pub fn normalized(file: &[u8]) -> Vec<u8> {
     lines.join("\n").into_bytes()
 }
 
+/// Whether a [`normalized`] file has a section with this label.
+pub fn has_section(text: &[u8], label: &str) -> bool {
+    String::from_utf8_lossy(text).contains(&format!("-----BEGIN {label}-----"))
+}
+
 /// Returns the length of the marker that `text` starts with, if any.
 fn marker_length(text: &str) -> Option<usize> {
     let label = text.strip_prefix("-----BEGIN ").or_else(|| text.strip_prefix("-----END "))?;

@@ -6,7 +6,7 @@ use std::io;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, Error};
 
-use super::fault::{words, Fault};
+use super::fault::{with_note, words, Fault};
 use super::own_chain::OwnChain;
 use super::trust::Purpose;
 
@@ -42,7 +42,7 @@ pub fn handshake(error: &io::Error, side: Side, own: Option<&OwnChain>) -> Optio
         (Error::PeerIncompatible(why), _) => incompatible(why),
         (Error::NoApplicationProtocol, _) => incompatible(error),
         (Error::PeerMisbehaved(why), _) => broken(why),
-        (Error::AlertReceived(alert), _) => alerted(*alert, side, own?),
+        (Error::AlertReceived(alert), _) => with_note(alerted(*alert, side, own?), own?.skipped.as_deref()),
         (other, _) => broken(other),
     })
 }

@@ -34,6 +34,8 @@ pub type Path<'a> = Vec<&'a Certificate<'a>>;
 #[derive(Debug)]
 pub struct Trust {
     pub cas: Vec<CertificateDer<'static>>,
+    /// Says which sections of the file were not read, if any.
+    pub skipped: Option<String>,
     pub algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
 }
 

@@ -45,12 +45,13 @@ impl Verifier {
     /// `roots` are made from `cas`.
     pub fn new(
         cas: Vec<CertificateDer<'static>>,
+        skipped: Option<String>,
         roots: RootCertStore,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Verifier, VerifierBuilderError> {
         let roots = Arc::new(roots);
         Ok(Verifier {
-            trust: Trust { cas, algorithms: provider.signature_verification_algorithms.all },
+            trust: Trust { cas, skipped, algorithms: provider.signature_verification_algorithms.all },
             of_servers: WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider))
                 .build()?,
             of_clients: WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build()?,
