@@ -30,6 +30,9 @@ _KILL_INTERVAL_S = 0.005
 #: How long a scan's sessions are trusted. One of them may end, and another program's may get its id.
 _SESSION_EXPIRY_S = 2.0
 _PR_SET_CHILD_SUBREAPER = 36
+#: POSIX has these run a trap only after their foreground command has exited. Neither their signal masks nor their system
+#: calls tell that from a worker that has handled the signal, and waits for its task.
+_SHELLS = frozenset({"sh", "ash", "bash", "busybox", "dash", "ksh", "ksh93", "mksh", "yash", "zsh"})
 
 _Process = namedtuple("_Process", "pid parent group session is_zombie")
 
@@ -147,6 +150,21 @@ def _ignored_signals(pid: int) -> set[int]:
     return set()
 
 
+def _is_shell(pid: int) -> bool:
+    try:
+        path = os.readlink(f"/proc/{pid}/exe") if sys.platform == "linux" else _executable_from_ps(pid)
+    except OSError:  # it has just ended, or another user owns it
+        return False
+    return os.path.basename(path).removesuffix(" (deleted)") in _SHELLS
+
+
+def _executable_from_ps(pid: int) -> str:
+    import subprocess
+
+    done = subprocess.run(["/bin/ps", "-o", "comm=", "-p", str(pid)], stdout=subprocess.PIPE, check=False)
+    return os.fsdecode(done.stdout).strip()
+
+
 def _processes_from_ps() -> list[_Process]:
     import subprocess
 
@@ -168,7 +186,7 @@ class _ExitRequests:
     """Asks each step of an interrupted program to exit, at most once.
 
     A step that has been asked is responsible for its children, and may let them finish. They are asked once it has exited,
-    or its time is up.
+    or its time is up. A shell cannot act before its command has exited, so that is asked immediately.
     """
 
     def __init__(self, program: int) -> None:
@@ -201,6 +219,26 @@ class _ExitRequests:
 
             due += self._children_to_ask_with(step, running)
             self._ask(step.pid)
+
+    def ask_commands_of_shells(self, running: list[_Process]) -> None:
+        by_pid = {step.pid: step for step in running}
+        for step in running:
+            parent = by_pid.get(step.parent)
+            if step.pid in self._unasked and parent is not None and self._holds_up_trap(step, parent):
+                self._ask(step.pid)
+
+    def _holds_up_trap(self, step: _Process, parent: _Process) -> bool:
+        """`timeout` leaves the process group for its own reasons. A step in a new session was shielded on purpose."""
+        if step.session != parent.session:
+            return False
+
+        # `timeout` passes the signal on to its group, which a second one has left again.
+        was_missed_by_group = step.group != parent.group and parent.group not in self._unasked
+        if parent.pid in self._unasked and not was_missed_by_group:
+            return False
+
+        is_in_background = signal.SIGINT in _ignored_signals(step.pid) - _ignored_signals(parent.pid)
+        return not is_in_background and _is_shell(parent.pid)
 
     def ask_overdue(self) -> bool:
         """Asks the steps whose parents have not stopped them in time. Returns whether any of them heeds SIGTERM."""
@@ -299,7 +337,7 @@ class _Guard:
         # A session that is newer than the signal may be a daemon that a step's trap is starting.
         self._requests.note_remaining([step for step in self._tree.scan() if self._tree.is_in_noted_session(step)])
 
-        # A shell that defers its trap until its command has exited looks like a worker that lets its task finish.
+        # A shell's trap may still be waiting for a command in another session.
         is_overdue = self._wait_for_steps()
         if is_overdue and self._requests.ask_overdue():
             self._wait_for_steps()
@@ -313,6 +351,7 @@ class _Guard:
         deadline = time.monotonic() + _GRACE_PERIOD_S
         while running := [step for step in self._tree.scan() if not step.is_zombie]:
             self._requests.ask_orphans(running)
+            self._requests.ask_commands_of_shells(running)
             if time.monotonic() >= deadline:
                 return True
 

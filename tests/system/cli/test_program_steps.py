@@ -13,6 +13,7 @@ import pytest
 
 from raftify_ffi import kit
 from raftify_ffi.cli import _guard
+from support.plugins.skips import need
 from support.polling import TIMEOUT, eventually
 from support.running.processes import CLI, Process
 
@@ -269,11 +270,70 @@ def test_a_lost_lock_kills_the_steps_that_are_still_cleaning_up(script: Script) 
         assert script.running(kinds) == []
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("kind", ["group", "session"])
-def test_a_nested_scripts_trap_runs_although_the_signal_misses_its_foreground_command(
-    script: Script, kind: str
+@pytest.mark.parametrize(
+    ("start", "wrapper", "sent"),
+    [
+        ("sh backup.sh", "timeout 1000", signal.SIGTERM),
+        pytest.param("sh backup.sh & wait", "timeout 1000", signal.SIGINT, marks=pytest.mark.deep),
+        pytest.param("bash backup.sh", "timeout 1000", signal.SIGTERM, marks=pytest.mark.deep),
+        pytest.param("./backup.sh", "timeout 1000", signal.SIGTERM, marks=pytest.mark.deep),
+        pytest.param("timeout 1000 sh backup.sh", "timeout 1000", signal.SIGTERM, marks=pytest.mark.deep),
+        pytest.param("setsid sh backup.sh", "", signal.SIGTERM, marks=pytest.mark.deep),
+    ],
+)
+def test_a_nested_scripts_trap_does_not_wait_for_the_grace_period(
+    script: Script, start: str, wrapper: str, sent: int
 ) -> None:
+    for program in {"timeout", start.split()[0]} - {"./backup.sh"}:
+        need(program)
+    directory = script.directory
+    command = f'{wrapper} "{sys.executable}" -S step.py plain'
+    (directory / "backup.sh").write_text(f"#!/bin/sh\ntrap 'touch trapped; exit 3' INT TERM; {command}; echo done")
+    (directory / "backup.sh").chmod(0o755)
+    (directory / "worker.py").write_text(WORKER)
+
+    # The worker's task is asked when the grace period ends, so it shows that this has not happened.
+    then = f'"{sys.executable}" -S worker.py & {start}; echo done'
+    with script.start("lock", [], then=then) as holder:
+        eventually("the command", (directory / "plain.started").exists)
+        eventually("the task", (directory / "session.started").exists)
+        holder.interrupt(sent)
+        eventually("the trap", (directory / "trapped").exists)
+        assert (directory / "plain.cleaned").exists()
+        assert script.running(["session"]) == ["session"]
+
+        (directory / "finish").touch()
+        assert holder.wait(TIMEOUT) != 0
+
+
+@pytest.mark.deep
+@pytest.mark.skipif(sys.platform != "linux", reason="only /proc lists the ignored signals")
+@pytest.mark.parametrize(
+    ("worker", "kind"),
+    [
+        ("sh -c 'trap true TERM; {}; echo done'", "session"),
+        ("sh -c 'trap true TERM; {} & wait; wait'", "worker-group"),
+        (f'"{sys.executable}" -S worker.py {{}}', "worker-group"),
+    ],
+    ids=["shell with setsid", "shell with a background task", "program with a process group"],
+)
+def test_a_shielded_task_is_not_taken_for_the_command_of_a_nested_script(
+    script: Script, worker: str, kind: str
+) -> None:
+    program = "import signal, subprocess, sys; signal.signal(signal.SIGTERM, print); subprocess.run(sys.argv[1:])"
+    (script.directory / "worker.py").write_text(program)
+    then = CHAIN + worker.format(f'"{sys.executable}" -S step.py {kind}') + "; echo done"
+    with script.start("lock", [], then=then) as holder:
+        eventually("the task", (script.directory / f"{kind}.started").exists)
+        holder.interrupt(signal.SIGTERM)
+        eventually("the end of the other steps", (script.directory / "group.cleaned").exists)
+        assert not (script.directory / f"{kind}.cleaned").exists()
+        holder.kill()
+
+
+@pytest.mark.deep
+def test_a_nested_scripts_trap_runs_although_its_foreground_command_is_shielded(script: Script) -> None:
+    kind = "session"
     nested = f"""trap 'sleep 0.5; touch trapped; exit 3' TERM; "{sys.executable}" -S step.py {kind}; echo done"""
     (script.directory / "backup.sh").write_text(nested)
     with script.start("lock", [], then="sh backup.sh; echo done") as holder:
@@ -325,3 +385,11 @@ def test_a_script_can_signal_the_command_as_its_parent(script: Script, sender: s
 def test_ps_describes_a_process_as_the_kernel_does() -> None:
     listed = {process.pid: process for process in _guard._processes_from_ps()}
     assert listed[os.getpid()] == (os.getpid(), os.getppid(), os.getpgrp(), os.getsid(0), False)
+
+
+@pytest.mark.skipif(not os.path.exists("/bin/ps"), reason="only systems without /proc need ps")
+def test_ps_names_the_executable_of_a_shell(tmp_path: Path) -> None:
+    with Process(["sh", "-c", "echo $$ > pid; echo started; while :; do sleep 0.1; done"], tmp_path) as shell:
+        shell.wait_for_line("started")
+        assert Path(_guard._executable_from_ps(int((tmp_path / "pid").read_text()))).name == "sh"
+        shell.kill()
