@@ -52,8 +52,13 @@ async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: Task
                     return
                 if not bootstrap.entry:
                     raise _rejection(machine, _USED_OBJECT)
-                versions = (await caller.status()).versions
+                status = await caller.status()
+                versions = status.versions
                 if versions is not None and versions.in_force != machine.interface.version:
+                    if status.cluster is None:  # the entry that sets the cluster's id and version is not committed yet
+                        bootstrap.obstacle = status.error or ""
+                        await asyncio.sleep(_RETRY_DELAY_S)
+                        continue
                     said = (
                         f"the cluster starts with version {versions.in_force} of {machine.interface.name}, because "
                         "one member supports nothing newer; deploy the new application to every member, then run: "
