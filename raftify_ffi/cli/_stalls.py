@@ -1,6 +1,6 @@
-"""Ends the wait for work that has no time limit, such as a comparison, if the cluster cannot do it.
+"""Explains a long wait for work that has no time limit, such as a comparison, and ends it if a node cannot do the work.
 
-A command that hangs looks like one that is slow, so a node that merely applies nothing only causes a warning.
+A command that hangs looks like one that is slow, and a lost majority like a slow restart, so these only cause a warning.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from .._errors import ConnectionFailed, RaftTimeout
+from .._errors import RaftError
 from .._util.cancel_scope import cancel_all
 from . import _render
 from ._exit import CliError, ExitCode
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 #: A healthy cluster can pause for longer than `--timeout`, for an election, a restart or a slow command.
-MIN_PATIENCE_S: Final = 15.0
+_WARNING_DELAY_S: Final = 15.0
 _APPLY_POLL_INTERVAL_S: Final = 0.1
 _LEADER_POLL_INTERVAL_S: Final = 0.5
 
@@ -43,7 +43,7 @@ class _StallWarning:
             self._progressed_at = time.monotonic()
 
         stalled_for = time.monotonic() - self._progressed_at
-        if stalled_for > MIN_PATIENCE_S and not self._has_warned:
+        if stalled_for > _WARNING_DELAY_S and not self._has_warned:
             self._has_warned = True
             reason = status.error or "it is busy, or stuck in a command"
             _render.line(
@@ -71,34 +71,34 @@ async def wait_until_caught_up(addr: str, status: NodeStatus, timeout: float) ->
         status = await node_status(addr, timeout)
 
 
-async def while_cluster_has_leader(client: RaftServiceClient, what: str, work: Awaitable[T], timeout: float) -> T:
-    """Awaits the work, unless no member that answers knows of a leader for too long."""
-    task = asyncio.ensure_future(work)
-    watchdog = asyncio.ensure_future(_wait_for_lost_leader(client, timeout))
+async def with_stall_warnings(client: RaftServiceClient, what: str, work: Awaitable[T], timeout: float) -> T:
+    """Awaits the work, and says why if the cluster does not advance."""
+    watchdog = asyncio.ensure_future(_warn_of_stalls(client, what, timeout))
     try:
-        await asyncio.wait([task, watchdog], return_when=asyncio.FIRST_COMPLETED)
-        if task.done():
-            return task.result()
-        raise CliError(
-            f"the {what} cannot finish, because no leader was found for {watchdog.result():.0f} s. It continues once "
-            "there is one; for details, run: raftify_cli status",
-            ExitCode.UNHEALTHY,
-        )
+        return await work
     finally:
-        await cancel_all([task, watchdog])
+        await cancel_all([watchdog])
 
 
-async def _wait_for_lost_leader(client: RaftServiceClient, timeout: float) -> float:
-    """Returns for how many seconds there has been none."""
+async def _warn_of_stalls(client: RaftServiceClient, what: str, timeout: float) -> None:
     from .._calls.caller import caller_of
 
     stall = _StallWarning()
     led_at = time.monotonic()
-    while (waited := time.monotonic() - led_at) <= max(timeout, MIN_PATIENCE_S):
+    has_warned = False
+    while True:
         await asyncio.sleep(_LEADER_POLL_INTERVAL_S)
-        with suppress(RaftTimeout, ConnectionFailed):
+        with suppress(RaftError):  # the work polls too, and raises an error that lasts
             status = await caller_of(client).cluster_status(timeout)
             stall.observe(status)
             if status.leader_id is not None:
-                led_at = time.monotonic()
-    return waited
+                led_at, has_warned = time.monotonic(), False
+
+        waited = time.monotonic() - led_at
+        if waited > _WARNING_DELAY_S and not has_warned:
+            has_warned = True
+            _render.line(
+                f"warning: no leader was found for {waited:.0f} s, and the {what} continues once there is one. For "
+                "details, run `raftify_cli status`; Ctrl-C stops the waiting",
+                err=True,
+            )

@@ -24,8 +24,7 @@ T = TypeVar("T")
 _BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
 
 _timeout_option = _options.timeout_with_help(
-    "How long to wait for the nodes to answer. The work itself has no time limit. A cluster that has lost its leader "
-    f"gets this long too, but at least {_stalls.MIN_PATIENCE_S:g} seconds."
+    "How long to wait for the nodes to answer. The work itself has no time limit."
 )
 
 
@@ -42,7 +41,7 @@ def _follow(addr: str, what: str, timeout: float, call: Callable[[RaftServiceCli
     """Makes a call that lasts as long as the cluster works on it."""
     try:
         return _cluster.change(
-            addr, timeout, lambda client: _stalls.while_cluster_has_leader(client, what, call(client), timeout)
+            addr, timeout, lambda client: _stalls.with_stall_warnings(client, what, call(client), timeout)
         )
     except RaftTimeout as error:
         if not error.committed:

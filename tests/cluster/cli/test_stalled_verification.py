@@ -150,15 +150,18 @@ async def test_a_slow_comparison_finishes(tmp_path):
 
 
 @pytest.mark.parametrize("lost", [(2, 3), (1, 2, 3)])
-async def test_verify_ends_if_the_cluster_loses_its_majority(tmp_path, lost):
-    async with gated_cluster(tmp_path) as (cluster, _, _):
-        verifying = await start_verifying(cluster, tmp_path)
-        for node_id in lost:
-            await cluster[node_id].kill(settle=False)
+async def test_verify_warns_during_a_slow_restart_and_then_finishes(tmp_path, lost):
+    async with gated_cluster(tmp_path) as (cluster, _, may_hash):
+        with Process([*CLI, "verify", cluster.addrs[1]], tmp_path) as process:
+            await until(lambda: cluster[1].status.verification.running)
+            for node_id in lost:
+                await cluster[node_id].kill(settle=False)
+            await asyncio.to_thread(process.wait_for_line, "no leader was found")
 
-        done = await verifying
-        assert done.returncode == ExitCode.UNHEALTHY
-        assert "no leader was found" in done.stderr
+            for node_id in lost:
+                await cluster[node_id].start(settle=False)
+            may_hash.set()
+            await asyncio.to_thread(process.wait_for_line, "are equal")
 
 
 async def test_a_repair_from_another_node_ends_a_paused_one(tmp_path):
