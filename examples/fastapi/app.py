@@ -18,8 +18,14 @@ NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 NODE_ID = int(os.environ["NODE_ID"])
 CONFIG = Config(log_dir="shop-data")
 
-#: The HTTP status for each code of the shop's own refusals, for a duplicate, and for a value that breaks a constraint.
-REFUSALS = {"not_found": 404, "conflict": 409, "raftify.unique_violation": 409, "raftify.wrong_call": 422}
+#: The HTTP status for each code of a refusal.
+REFUSALS = {
+    "not_found": 404,
+    "conflict": 409,
+    "raftify.unique_violation": 409,
+    "raftify.wrong_call": 422,
+    "raftify.version": 503,
+}
 
 
 async def exit_on_fault(raft: Raft[Shop]) -> None:

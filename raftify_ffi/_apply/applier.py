@@ -412,7 +412,10 @@ class Applier:
                     self._machine_failed(request, index, "upgrade", error)
                 if kind is DOUBTFUL:
                     self._replies.doubtful(request, index)
-                message = "the store failed to upgrade to version %d, and continues with its previous state: %s"
+                message = (
+                    "the store failed to upgrade to version %d, and continues with its previous state: %s. Fix the "
+                    "cause on every member, and repeat `raftify_cli version set`"
+                )
                 self._log.error(message, version, text_of(error), exc_info=error, extra={"index": index})
                 text = text_of(error).encode("utf-8", "replace")
                 outcomes = OUTCOME.pack(index, 1, len(text)) + text

@@ -10,6 +10,7 @@ from .._errors import RaftError
 from .._ffi.digest import NativeDigest
 from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode
+from .._util.blame import blamed_row
 
 P = ParamSpec("P")
 
@@ -18,6 +19,7 @@ OUTCOME: Final = struct.Struct("<QII")
 _OVERHEAD_STEP_BYTES: Final = 256 << 10
 #: The maximum length of an exception message sent to other nodes.
 _MAX_MESSAGE_CHARS: Final = 4096
+_MAX_ROW_CHARS: Final = 300
 
 
 def text_of(error: BaseException) -> str:
@@ -25,7 +27,9 @@ def text_of(error: BaseException) -> str:
         text = str(error)
     except Exception:
         text = "(str() failed on this exception)"
-    return f"{type(error).__qualname__}: {text}"[:_MAX_MESSAGE_CHARS]
+    row = blamed_row(error)
+    place = f" (the last row that it used was {row:.{_MAX_ROW_CHARS}})" if row else ""
+    return f"{type(error).__qualname__}: {text}"[: _MAX_MESSAGE_CHARS - len(place)] + place
 
 
 class Replies:

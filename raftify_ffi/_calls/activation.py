@@ -1,10 +1,11 @@
-"""Asks the cluster whether a class version can be activated, before a node or client proposes that."""
+"""Asks the cluster whether a class version can be activated, before a node or client proposes that, and explains a failure."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import msgspec
@@ -43,6 +44,20 @@ async def check_activation(caller: Caller, version: int, timeout: Timeout, defau
                 f"version {description.version} stays active, and nothing was changed: {obstacle}", committed=False
             )
     return timeout if timeout is DEFAULT else remaining(limit, begun)
+
+
+@contextmanager
+def advice_for_failed_upgrade(version: int) -> Iterator[None]:
+    """The advice cannot be part of the activation's outcome, whose text must be the same in every release."""
+    try:
+        yield
+    except ApplyError as error:
+        advice = (
+            "The previous version keeps serving. Restart every member with a fixed upgrade, or repair the data, and "
+            f"then activate version {version} again"
+        )
+        error.args = (f"{error.message.removesuffix('.')}. {advice}",)
+        raise
 
 
 async def _wait_for_zones(

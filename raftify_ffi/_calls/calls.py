@@ -17,6 +17,7 @@ from .._replicated.api.classes import (
     PartMethod,
     ResolvedPath,
     Signature,
+    interface_of,
     query_at,
     refused,
     signature_of,
@@ -147,6 +148,23 @@ def check_method(method: object, of: str) -> None:
         raise InvalidArgument(
             f"call({method!r}): expected a @command or @query method, accessed on its class, such as {one}"
         )
+
+
+def check_migrated_arguments(error: InvalidArgument, method: Method[Any, Any, Any], active: Interface) -> None:
+    """Raises `Refused` if the arguments of a datastore's method are rejected by the types from before its migration.
+
+    That is not the caller's mistake, and the activation ends it.
+    """
+    own = interface_of(owner_of(method))
+    older = getattr(active.cls, method.__name__, None)
+    if not (own.is_datastore and own.version > active.version and isinstance(older, Method)):
+        return
+    if signature_of(older).text != signature_of(method).text:
+        raise refused(
+            f"{method!r} cannot be called with these arguments while version {active.version} is active ({error}); once "
+            f"every member runs the new application, run: raftify_cli version set ADDR {active.version + 1}",
+            active.version,
+        ).of_the_library() from None
 
 
 def with_active_version(error: InvalidArgument, interface: Interface, newest: int) -> InvalidArgument:

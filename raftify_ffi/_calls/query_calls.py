@@ -23,7 +23,7 @@ from .._replicated.api.classes import (
     unchecked_fields,
     versions_of,
 )
-from .calls import Path, beginning_of
+from .calls import Path, beginning_of, check_migrated_arguments
 
 
 def question_of(
@@ -72,7 +72,13 @@ class Called:
         self._version = versions.get(self._newest.name, self._newest.version)
         if not self._can_read(self._version):
             self._version = self._newest.version
-        self.write()  # raises for invalid arguments before anything is sent
+        try:
+            self.write()  # raises for invalid arguments before anything is sent
+        except Refused:
+            if not self._newest.is_datastore:
+                raise
+            self._version = self._newest.version  # it may have been activated since
+            self.write()
 
     def _can_read(self, version: int) -> bool:
         """Returns whether the result in that version can be trusted. Records that are encoded by position do not show
@@ -96,7 +102,11 @@ class Called:
 
     def write(self) -> bytes:
         oldest = max(self._version, self._since)
-        version, written = self._signature().write_oldest(self._arguments, self._named, oldest)
+        try:
+            version, written = self._signature().write_oldest(self._arguments, self._named, oldest)
+        except InvalidArgument as error:
+            check_migrated_arguments(error, self._method, self._interfaces.get(self._version, self._newest))
+            raise
         return self._newest.beginning(self._name, version) + written
 
     def read(self, answer: bytes) -> Any:

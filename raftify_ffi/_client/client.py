@@ -18,7 +18,7 @@ from typing import Any, Final, Literal, overload
 
 from .._bridge.proposals import outcomes_of
 from .._calls import integrity
-from .._calls.activation import check_activation
+from .._calls.activation import advice_for_failed_upgrade, check_activation
 from .._calls.caller import Caller
 from .._calls.calls import Path
 from .._calls.query_calls import question_of
@@ -324,7 +324,8 @@ class RaftServiceClient:
             self._caller, number, timeout, max(self._caller.default_timeout, _CHANGE_TIMEOUT_S)
         )
         request = NativeClient.force_machine_version if force else NativeClient.set_machine_version
-        await self._caller.request("set_version()", request, timeout, number)
+        with advice_for_failed_upgrade(number):
+            await self._caller.request("set_version()", request, timeout, number)
 
     # ---- names of earlier releases -----------------------------------------------------------------------------------
 

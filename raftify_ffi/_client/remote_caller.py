@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from msgspec import msgpack
 
 from .._calls.caller import Caller
-from .._calls.calls import Path, check_method, owner_of, with_active_version
+from .._calls.calls import Path, check_method, check_migrated_arguments, owner_of, with_active_version
 from .._calls.query_calls import late_query, question_of
 from .._calls.routes import Route, Routes, call_prefix, guessed_route, root_route
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
@@ -104,6 +104,7 @@ class RemoteCaller(Caller):
             raise plain_copy(error)  # this frame must not hold the error that it raises
         newest = interface_of(owner_of(route.method))
         if route.interface is newest or "version" in learned:
+            check_migrated_arguments(error, route.method, route.interface)
             raise with_active_version(error, route.interface, newest.version) from None
         return root_route(route.method, newest)  # the cluster may have been upgraded
 

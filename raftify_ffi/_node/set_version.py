@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
+from .._calls.activation import advice_for_failed_upgrade
 from .._ffi.node import NativeNode
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.store_interface import Store
@@ -20,7 +21,8 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
     timeout = await caller.check_activation(version, timeout, default)
 
     request = NativeNode.force_machine_version if force else NativeNode.set_machine_version
-    await caller.admin_request(request, timeout, version)
+    with advice_for_failed_upgrade(version):
+        await caller.admin_request(request, timeout, version)
 
 
 async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit: float | None) -> float | None:

@@ -53,7 +53,7 @@ def line(text: str, *, err: bool = False) -> None:
 
 
 def to_stderr(text: str) -> None:
-    """A message that nobody reads must neither end the command nor change its exit code."""
+    """Ignores a closed pipe, which must not end the command or change its exit code."""
     try:
         click.echo(text, err=True)
     except BrokenPipeError:

@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from .._errors import ApplyError
 from .._ffi.library import is_development_build
 from .._model.status import Versions
 from . import _cluster, _differences, _options, _render, _status
 from ._activation import ActivationWatch
-from ._exit import CliError
+from ._exit import CliError, ExitCode, one_line
 from ._library_format import describe_format, format_json
 
 if TYPE_CHECKING:
@@ -107,9 +108,14 @@ def version_set(addr: str, number: int, force: bool, timeout: float, output: str
         return client.set_version(number, force=force, timeout=timeout)
 
     watch = ActivationWatch(_cluster.split_addrs([addr]), number, timeout, shows_progress=output != "json")
-    leader = _cluster.change(addr, timeout, lambda client: watch.follow(activate(client)))
-    if leader is not None:
-        _cluster.change(leader, timeout, activate)  # only a reply proves it, and repeating it is harmless
+    try:
+        leader = _cluster.change(addr, timeout, lambda client: watch.follow(activate(client)))
+        if leader is not None:
+            _cluster.change(leader, timeout, activate)  # only a reply proves it, and repeating it is harmless
+    except ApplyError as error:
+        if not error.committed:
+            raise
+        raise CliError(f"the upgrade to version {number} has failed: {one_line(error)}", ExitCode.REJECTED) from error
     _render.say(output, f"version {number} is active", {"version": number})
 
 

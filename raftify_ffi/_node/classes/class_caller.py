@@ -17,7 +17,7 @@ import msgspec
 from ..._apply.query import Work
 from ..._calls.activation import check_activation
 from ..._calls.call_marks import LATEST
-from ..._calls.calls import Path, check_method, with_active_version
+from ..._calls.calls import Path, check_method, check_migrated_arguments, with_active_version
 from ..._calls.routes import Route, suffix_of
 from ..._errors import Closed, FormatTooNew, InvalidArgument, NotLeader, RaftError, RaftTimeout, Refused, plain_copy
 from ..._ffi.node import NativeNode
@@ -112,6 +112,7 @@ class ClassCaller(NodeCaller):
 
     def _route_after_invalid_arguments(self, route: Route, error: InvalidArgument, learned: set[str]) -> Route:
         machine = self._machine
+        check_migrated_arguments(error, route.method, machine.interface)
         raise with_active_version(error, machine.interface, max(machine.interfaces)) from None
 
     async def _route_after_refusal(
@@ -144,6 +145,7 @@ class ClassCaller(NodeCaller):
             try:
                 data = route.write(arguments, named)
             except InvalidArgument as error:
+                check_migrated_arguments(error, method, route.interface)
                 raise with_active_version(error, route.interface, max(machine.interfaces)) from None
 
             try:

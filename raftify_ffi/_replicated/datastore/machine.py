@@ -46,7 +46,7 @@ from .repairs import not_a_datastore
 from .schema import encode_schema, own_schema
 from .snapshots import ContentsReader, capture, head_if_any, paced, peek_head
 from .stored_schemas import StoredSchema
-from .versions import datastore_facts, datastore_for, hash_of
+from .versions import datastore_facts, datastore_for, hash_of, have_same_types
 
 #: The keys of `Versions.head` that a datastore keeps. The others describe markers.
 _VERSION_KEYS: Final = ("since", "queries_since", "strict")
@@ -312,11 +312,21 @@ class DatastoreMachine(Machine, Prepare):
         if logged is None or logged.position != index:
             return  # the fix for a failed migration may have other types
 
-        if logged.hash and int(logged.hash, 16) and logged.hash != hash_of(self.declared, version):
+        own_hash = hash_of(self.declared, version)
+        if not logged.hash or not int(logged.hash, 16) or logged.hash == own_hash:
+            return
+        if not have_same_types(logged.hash, own_hash):
             raise WrongDirectory(
                 f"version {new.version} of {new.name} was activated with other types than this {new.cls.__name__} has, "
                 "and this node has no snapshot from after that; start it once with the release that was activated"
             )
+
+        # Stopping could be final, because no later start has the same `datetime.now()`.
+        text = (
+            f"version {new.version} of {new.name} was activated with other defaults than this node has now, so its state "
+            "may differ from that of the other members; run `raftify_cli verify ADDR`"
+        )
+        self.warn_once(text, text)
 
     async def _end_migration(self, old: Interface, contents: Contents | None) -> None:
         """Stores the result of a migration, or returns to the old contents if it has failed."""

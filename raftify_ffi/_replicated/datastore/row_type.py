@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import re
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, Final, NoReturn
@@ -13,10 +13,12 @@ from typing import Any, Final, NoReturn
 import msgspec
 
 from ..._errors import UNKNOWN_VALUE, Refused
+from ..._util.blame import blame_row
 from ..codec.any_as_json import with_any_as_json
 from ..codec.compare import difference, loss
 from ..codec.complete import CompletenessCheck
 from ..codec.rows import encode_with_zones, unconstrained_decoder
+from ..codec.stepwise import Steps
 from ..codec.type_info import all_types, constraints
 from ..codec.values import Codec
 from ..context import RUNNING, outside_transaction, without_node
@@ -183,7 +185,12 @@ class RowType(TableType):
         """A command converts the rows of a table with another stored type one by one. Even a default may differ."""
         changes = RUNNING.changes
         source = value.declared if isinstance(value, Table) else None
-        if changes is None or changes.is_migration or not isinstance(source, RowType):
+        if changes is None:
+            table, entries = self._begin_conversion(value)
+            for _ in self._fill(table, entries):
+                pass
+            return table
+        if changes.is_migration or not isinstance(source, RowType):
             return super().convert(value)
 
         if source.checks_keys:
@@ -207,6 +214,20 @@ class RowType(TableType):
             raise
         changes.after_copy(value, table)
         return table
+
+    def convert_in_steps(self, value: Any) -> Steps:
+        table, entries = self._begin_conversion(value)
+        yield from self._fill(table, entries)
+        return table
+
+    def _fill(self, table: TableBackedMapping[Any, Any], entries: Iterable[tuple[Any, Any]]) -> Iterator[None]:
+        for key, item in entries:
+            try:
+                table[key] = item
+            except Exception as error:
+                blame_row(f"{self.where}[{key!r}]", error)
+                raise
+            yield
 
 
 class _AdaptedRowType(RowType):

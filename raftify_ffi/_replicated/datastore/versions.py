@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import hashlib
-from typing import Any
+from typing import Any, Final
 
 from msgspec import msgpack
 
@@ -15,7 +15,13 @@ from ..snapshot.rows import DATASTORE_KEY
 from .advice import unconverted_text, version_without_migration_text
 from .batch import has_alarm_handler
 from .binding import ALARMS
-from .schema import schema_of
+from .merging import as_recorded
+from .schema import Schema, own_schema, schema_of
+
+#: The lengths of the three parts of a version's hash, in hexadecimal.
+_IDENTITY_DIGITS: Final = 6
+_TYPE_DIGITS: Final = 6
+_DEFAULT_DIGITS: Final = 4
 
 
 def datastore_facts(facts: ClassFacts, declared: dict[int, Interface]) -> ClassFacts:
@@ -33,17 +39,31 @@ def datastore_facts(facts: ClassFacts, declared: dict[int, Interface]) -> ClassF
 
 
 def _identity_of(interface: Interface) -> str:
-    """The first half of a version's hash, which is all that counts once the version is active."""
-    return hashlib.sha256(msgpack.encode([DATASTORE_KEY, interface.name, interface.version])).hexdigest()[:8]
+    """The start of a version's hash, which is all that counts once the version is active."""
+    return _digest([DATASTORE_KEY, interface.name, interface.version], _IDENTITY_DIGITS)
 
 
 def hash_of(declared: dict[int, Interface], version: int) -> str:
-    """The second half covers what members must agree on to migrate alike."""
-    types = _types_of(declared[version])
+    """The rest covers what members must agree on to migrate alike: the types, and then their defaults."""
+    new = declared[version]
+    types, defaults = _types_of(new), [_with_defaults(new)]
     before = declared.get(version - 1)
     if before is not None and before.is_datastore:
         types += [*_types_of(before), sorted(before.cls.__raftify_retired__)]
-    return _identity_of(declared[version]) + hashlib.sha256(msgpack.encode(types)).hexdigest()[:8]
+        defaults.append(_with_defaults(before))
+    return _identity_of(new) + _digest(types, _TYPE_DIGITS) + _digest(defaults, _DEFAULT_DIGITS)
+
+
+def have_same_types(hash: str, other: str) -> bool:
+    return hash[:-_DEFAULT_DIGITS] == other[:-_DEFAULT_DIGITS]
+
+
+def _digest(value: Any, digits: int) -> str:
+    return hashlib.sha256(msgpack.encode(value)).hexdigest()[:digits]
+
+
+def _with_defaults(interface: Interface) -> Schema:
+    return as_recorded(own_schema(interface.cls).schema)
 
 
 def _types_of(interface: Interface) -> list[Any]:

@@ -126,3 +126,36 @@ def test_a_process_exits_if_its_node_fails_and_recovers_when_it_is_restarted(ser
 
     done = service.workspace.run(f"raftify_cli rehearse shop-data/node-{leader} --store shop:Shop --against shop:Shop")
     assert (done.returncode, done.stderr) == (0, ""), done.stdout
+
+
+#: Renames a field of the orders.
+MIGRATION = """
+    def upgrade(self, old: shop_v1.Shop) -> None:
+        self.orders = {key: Order(**row.model_dump(), buyer=row.customer) for key, row in old.orders.items()}
+"""
+
+
+@pytest.mark.deep
+def test_requests_get_503_until_a_migration_is_activated(service: Service) -> None:
+    service.start(1, 2, 3)
+    service.wait_until_ready()
+    _, order = service.request(1, "POST", "/orders", ORDER)
+    for process in service.processes.values():
+        process.interrupt(signal.SIGTERM)
+        process.wait()
+
+    shop = service.workspace.directory / "shop.py"
+    shop.with_name("shop_v1.py").write_text(source := shop.read_text())
+    source = source.replace("customer:", "buyer:").replace("(Datastore", "(Datastore, version=2, before=shop_v1.Shop")
+    shop.write_text(f"import shop_v1\n{source}{MIGRATION}")
+    service.start(1, 2, 3)
+    service.wait_until_ready()
+
+    def statuses() -> list[int]:
+        path = f"/orders/{order['id']}"
+        requests = [("POST", "/orders", ORDER | {"buyer": "bob"}), ("GET", path, None), ("PATCH", path, {})]
+        return [service.request(1, *request)[0] for request in requests]
+
+    assert statuses() == [503, 503, 503]
+    assert service.workspace.run("raftify_cli version set 127.0.0.1:7001 2").returncode == 0
+    assert statuses() == [201, 200, 200]

@@ -303,7 +303,15 @@ async def test_a_migration_sees_additions_that_were_never_recorded():
 def test_members_must_have_the_same_class_before_a_migration():
     befores = [FIRST, SECOND, release({"retired": ["notes"]}, users=TABLE)]
     hashes = {dict(new_machine(migrating(one)()).facts.supported_versions)[2] for one in befores}
-    assert (len(hashes), len({one[:8] for one in hashes})) == (3, 1)
+    assert (len(hashes), len({one[:6] for one in hashes})) == (3, 1)
+
+
+def test_members_must_have_the_same_defaults_before_a_migration():
+    def hash_with(old_default, new_default):
+        cls = release({"version": 2, "before": release(count=old_default)}, count=new_default)
+        return dict(new_machine(cls()).facts.supported_versions)[2]
+
+    assert len({hash_with(1, 1), hash_with(1, 1), hash_with(1, 2), hash_with(2, 1)}) == 3
 
 
 # ---- against a model -------------------------------------------------------------------------------------------------
