@@ -12,12 +12,14 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from ..._replicated.definition.interface import Interface
+from ..._replicated.definition.methods import Method
+from ..._replicated.machine.field_access import mentioned_functions, mentioned_names
 from ..._replicated.versions.sources import syntax_of
 from ..._util.models import is_model
 from .names import is_a
 from .passed_fields import is_of_model_library
 from .sources import Source
-from .syntax import nodes_in
+from .syntax import name_bound_by, nodes_in
 
 
 class CachedProperties:
@@ -26,11 +28,22 @@ class CachedProperties:
         self._models: list[Any] = [cls for cls in dict.fromkeys(records) if is_model(cls)]
         #: Rows and arguments are decoded for each use, so they start without cached values on every node.
         self._kept = {cls for field in interface.fields.values() if field.table is None for _, cls in field.own.classes}
+        self.are_stored = any(True for cls in self._models for _ in self._outdated(cls, None))
+
+        self._owners = [cls for _, cls, _ in interface.owners()]
+        self._tables = {name for _, _, layout in interface.owners() for name in layout.tables}
+        self._commands = {one.function for _, _, layout in interface.owners() for one in layout.commands.values()}
+
+    def origins_in(self, function: types.FunctionType, nodes: list[ast.AST]) -> Origins:
+        """`nodes` lists every node in the function."""
+        return Origins(
+            nodes, self._tables, {cls.__name__ for cls in self._models}, is_command=function in self._commands
+        )
 
     def outdated_by_copy(
-        self, cls: Any, changed: set[str] | None, nodes: list[ast.AST], *, is_only_dumped: bool
+        self, cls: Any, changed: set[str] | None, function: types.FunctionType, *, is_only_dumped: bool
     ) -> list[Source]:
-        """`cls` and the `changed` fields are None if they are not known. `nodes` lists those of the copying function."""
+        """`cls` and the `changed` fields are None if they are not known. `function` makes the copy."""
         candidates = [cls]
         if cls is None:
             candidates = [one for one in self._models if one.model_fields.keys() >= (changed or set())]
@@ -39,10 +52,36 @@ class CachedProperties:
         if not all(found):
             return []
 
-        outdated = [(owner, name) for pairs in found for owner, name in pairs if not _discards(nodes, name)]
-        if is_only_dumped:
-            outdated = [(owner, name) for owner, name in outdated if name in owner.model_computed_fields]
-        return [_source(owner, name) for owner, name in outdated]
+        read_names = set() if is_only_dumped else self._names_in_methods
+        return [
+            _source(owner, name)
+            for pairs in found
+            for owner, name in pairs
+            if (name in read_names or name in owner.model_computed_fields) and not self._discards(function, name)
+        ]
+
+    @functools.cached_property
+    def _names_in_methods(self) -> set[str]:
+        """A property that only callers read is never cached on a node."""
+        members = [one for cls in self._owners for base in cls.__mro__ for one in vars(base).values()]
+        functions = filter(None, map(_function_of, members))
+        return {name for one in functions for name in mentioned_names(one, [*self._owners, *self._models])}
+
+    def _discards(self, function: types.FunctionType, name: str) -> bool:
+        """Recognises `del copy.name`, `copy.name = …` and `copy.__dict__.pop(…)`, also in a helper."""
+        trees = filter(None, map(syntax_of, mentioned_functions(function, [*self._owners, *self._models])))
+        for node in (node for tree in trees for node in nodes_in(tree)):
+            match node:
+                case ast.Constant(value=text) if text == name:
+                    return True
+                case ast.Attribute(attr=attribute, ctx=ast.Store() | ast.Del()) if attribute == name:
+                    return True
+                case (
+                    ast.Attribute(value=ast.Attribute(attr="__dict__"), attr="pop")
+                    | ast.Subscript(value=ast.Attribute(attr="__dict__"), ctx=ast.Del())
+                ):
+                    return True
+        return False
 
     def _outdated(self, cls: Any, changed: set[str] | None) -> Iterator[tuple[Any, str]]:
         if cls not in self._kept or not is_model(cls):
@@ -56,6 +95,42 @@ class CachedProperties:
                 used = _names_used_by(value, attributes)
                 if changed is None or (changed and used is None) or changed.intersection(used or ()):
                     yield cls, name
+
+
+class Origins:
+    """Tells where the values in one function come from."""
+
+    def __init__(self, nodes: list[ast.AST], tables: set[str], models: set[str], *, is_command: bool) -> None:
+        self._nodes = nodes
+        self._tables = tables
+        self._models = models
+        self.is_command = is_command
+
+    def is_argument(self, node: ast.expr) -> bool:
+        """Returns whether this is a command's own argument."""
+        return self.is_command and [type(one) for one in self._bindings_of(node)] == [ast.arg]
+
+    def is_decoded_or_new(self, node: ast.expr) -> bool:
+        """Returns whether this model has the same cached values on every node."""
+        bindings = self._bindings_of(node)
+        values = [one.value for one in self._nodes if isinstance(one, ast.Assign) and one.targets[0] in bindings]
+        if values and len(values) == len(bindings):
+            return all(map(self._is_row_or_new, values))
+        return self.is_argument(node) or self._is_row_or_new(node)
+
+    def _is_row_or_new(self, node: ast.expr) -> bool:
+        match node:
+            case (
+                ast.Subscript(value=ast.Attribute(attr=field))
+                | ast.Call(func=ast.Attribute(value=ast.Attribute(attr=field), attr="get" | "pop"))
+            ):
+                return field in self._tables
+            case ast.Call(func=ast.Name(id=name) | ast.Attribute(value=ast.Name(id=name), attr="model_validate")):
+                return name in self._models
+        return False
+
+    def _bindings_of(self, node: ast.expr) -> list[ast.AST]:
+        return [one for one in self._nodes if name_bound_by(one) == node.id] if isinstance(node, ast.Name) else []
 
 
 def _names_used_by(attribute: Any, attributes: dict[str, Any]) -> set[str] | None:
@@ -84,6 +159,8 @@ def _function_of(attribute: Any) -> types.FunctionType | None:
         attribute = attribute.func
     elif is_a(attribute, property):
         attribute = attribute.fget
+    elif is_a(attribute, Method):
+        attribute = attribute.function
     return attribute if is_a(attribute, types.FunctionType) else None
 
 
@@ -97,16 +174,6 @@ def _passes_self(function: types.FunctionType) -> bool:
     receiver = function.__code__.co_varnames[:1]
     owners = {node.value for node in nodes if isinstance(node, ast.Attribute)}
     return any(isinstance(node, ast.Name) and node.id in receiver and node not in owners for node in nodes)
-
-
-def _discards(nodes: list[ast.AST], name: str) -> bool:
-    """Recognises `del copy.name`, `copy.name = …` and `copy.__dict__.pop("name", None)`."""
-    for node in nodes:
-        if isinstance(node, ast.Constant) and node.value == name:
-            return True
-        if isinstance(node, ast.Attribute) and node.attr == name and not isinstance(node.ctx, ast.Load):
-            return True
-    return False
 
 
 def _source(cls: type[Any], name: str) -> Source:

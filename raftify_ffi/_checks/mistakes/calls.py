@@ -27,6 +27,7 @@ from .cached_properties import CachedProperties
 from .counters import drawn_counter, increased_counters
 from .fallbacks import Arguments, Parameters, Values
 from .findings import Check, Finding
+from .handler_keys import HandlerKeys, constant_of
 from .handlers import Handlers, as_function, is_unbound_method, may_call_arguments
 from .logged_values import LoggedValues
 from .model_calls import (
@@ -53,8 +54,8 @@ from .names import (
     unbind,
     wrapped_by,
 )
-from .outputs import is_logging
 from .passed_fields import Fields, PassedFields
+from .replaced_fields import ReplacedField
 from .replacements import call_of_partial
 from .silencing import is_field_silenced, is_line_silenced
 from .sources import Source, UnstableFunctions, generator_seeded_by, salted_hash
@@ -68,6 +69,7 @@ _DEPLOYING: Final = (
 #: Each level of calls takes a dozen frames of the stack, or more. Deeper functions are read afterwards.
 _MAX_DEPTH: Final = 25
 _UNKNOWN_ARGUMENTS: Final = Arguments()
+_HIDDEN_ARGUMENTS: Final = Arguments(may_pass_all=True)
 _CALL_OF_FACTORY: Final = ast.Call(ast.Name("factory"), [], [])
 _FUNCTIONS: Final = (Bound, types.FunctionType, types.MethodType, functools.partial, functools._lru_cache_wrapper)
 
@@ -199,6 +201,8 @@ class _Search:
             arguments = Arguments(
                 (*(one is not None for one in function.args), *arguments.positional),
                 (*((name, one is not None) for name, one in function.keywords.items()), *arguments.keywords),
+                may_pass_all=arguments.may_pass_all,
+                known=arguments.known,
             )
         return calls + self.follow(Bound(wrapped, receiver), arguments, is_result_logged=is_result_logged)
 
@@ -268,9 +272,12 @@ class _FunctionReader(ast.NodeVisitor):
         self._values = values
         self._scope = Scope(function, receiver, search.attributes)
         self._scope.declare_parameters(tree.args, receiver)
-        self._counters = increased_counters(search.nodes_in_function(tree), self._scope)
-        self._handlers = Handlers(self._scope, search.attributes)
-        self._passed = PassedFields(self._scope, tree, search.nodes_in_function(tree))
+        self._nodes = search.nodes_in_function(tree)
+        self._counters = increased_counters(self._nodes, self._scope)
+
+        known = dict(values.known)
+        self._handlers = Handlers(self._scope, search.attributes, HandlerKeys(self._scope, self._nodes, known))
+        self._passed = PassedFields(self._scope, tree, self._nodes, known)
         self._calls: list[_Call | _Postponed] = []
 
     def _is_logged(self, node: ast.AST) -> bool:
@@ -462,36 +469,33 @@ class _FunctionReader(ast.NodeVisitor):
         for handler in handlers:
             self._visit_call_of_handler(as_function(handler), node)
         if function is not UNKNOWN and not (handlers and isinstance(node.func, ast.Attribute)):
-            self._visit_call_of(function, node)
+            self._visit_call_of(function, node, self._arguments_of(node, function))
 
     def _follow_handlers_in_arguments(self, call: ast.Call, function: Any) -> None:
-        values = [one.value for one in call.keywords if one.arg == "key"]
-        if may_call_arguments(function):
-            values = [*call.args, *(one.value for one in call.keywords)]
-
-        for value in values:
-            if self._handlers.selected_by(value) and not is_logging(call, self._scope):
+        for name, value in (*((None, one) for one in call.args), *((one.arg, one.value) for one in call.keywords)):
+            if self._handlers.selected_by(value) and (name == "key" or may_call_arguments(function)):
                 self._follow_handlers(value)
 
     def _follow_handlers(self, node: ast.expr) -> None:
         """Follows the handlers that this function hands to other code, which may call them."""
         for handler in self._handlers.selected_by(node):
-            self._follow(as_function(handler), node)
+            self._follow(as_function(handler), node, _HIDDEN_ARGUMENTS)
 
     def _visit_call_of_handler(self, handler: Any, node: ast.Call) -> None:
         receiver = self._scope.resolve(node.args[0]) if node.args and is_unbound_method(handler) else UNKNOWN
+        arguments = self._arguments_of(node, handler)
+        arguments = arguments._replace(may_pass_all=not arguments.is_complete)
         if is_a(receiver, Instance):
-            arguments = self._values.arguments_of(node, self._scope)
             self._follow(Bound(handler, receiver), node, arguments._replace(positional=arguments.positional[1:]))
         else:
-            self._visit_call_of(handler, node)
+            self._visit_call_of(handler, node, arguments)
 
-    def _visit_call_of(self, function: Any, node: ast.Call) -> None:
+    def _visit_call_of(self, function: Any, node: ast.Call, arguments: Arguments) -> None:
         if is_a(function, _FUNCTIONS):
-            self._follow(function, node, self._arguments_of(node, function))
+            self._follow(function, node, arguments)
         elif not is_a(function, (type, types.BuiltinFunctionType)):
             method = self._search.attributes.get(function, "__call__")
-            self._follow(method, node, self._values.arguments_of(node, self._scope))
+            self._follow(method, node, arguments._replace(may_pass_all=not arguments.is_complete))
 
         generator = generator_seeded_by(function)
         if generator is not None and (node.args or node.keywords):
@@ -503,7 +507,7 @@ class _FunctionReader(ast.NodeVisitor):
         if source is not None:
             self._report(node, source)
         elif is_a(function, type):
-            self._visit_construction(function, node, self._arguments_of(node, function))
+            self._visit_construction(function, node, arguments)
         elif (method := creating_method(function)) == "model_validate":
             self._visit_validation(function.receiver, node, self._passed.of_validation(node))
         elif method == "model_construct":
@@ -512,9 +516,19 @@ class _FunctionReader(ast.NodeVisitor):
 
     def _arguments_of(self, call: ast.Call, function: Any) -> Arguments:
         arguments = self._values.arguments_of(call, self._scope)
+        if is_a(function, _FUNCTIONS) and arguments.is_complete:
+            arguments = arguments._replace(known=tuple(self._known_arguments(call)))
         if names_its_receiver(call, function, self._scope):
             return arguments._replace(positional=arguments.positional[1:])
         return arguments
+
+    def _known_arguments(self, call: ast.Call) -> Iterator[tuple[str | int, Any]]:
+        places = [*enumerate(call.args, start=-len(call.args)), *((one.arg or "", one.value) for one in call.keywords)]
+        for place, argument in places:
+            if (constant := constant_of(argument, self._scope)) is not UNKNOWN:
+                yield place, constant
+            elif isinstance(argument, ast.Name) and is_model(cls := self._passed.record_class_of(argument)):
+                yield place, Instance(cls)
 
     def _source_of(self, function: Any, call: ast.Call) -> Source | None:
         """Returns None if this call of the function is deterministic."""
@@ -564,13 +578,22 @@ class _FunctionReader(ast.NodeVisitor):
         if cls is None and method.attr == "copy":
             return
 
+        properties = self._search.cached_properties
+        if not properties.are_stored:
+            return
+
+        origins = properties.origins_in(self._function, self._nodes)
+        if origins.is_decoded_or_new(method.value):
+            return
+
         update = self._passed.of_update(node)
+        if update is None and not any(origins.is_argument(one.value) for one in node.keywords):
+            return  # only a caller's dict can certainly name any field
+
         changed = None if update is None else {*update, *self._passed.assigned_after(node)}
-        nodes = self._search.nodes_in_function(self._tree)
-        is_only_dumped = self._passed.is_only_dumped(node)
-        for source in self._search.cached_properties.outdated_by_copy(
-            cls, changed, nodes, is_only_dumped=is_only_dumped
-        ):
+        is_result = origins.is_command and isinstance(self._passed.parent_of(node), ast.Return)
+        is_only_dumped = is_result or self._passed.is_only_dumped(node)
+        for source in properties.outdated_by_copy(cls, changed, self._function, is_only_dumped=is_only_dumped):
             self._report(node, source)
 
     def _report_factories(
@@ -578,7 +601,7 @@ class _FunctionReader(ast.NodeVisitor):
     ) -> None:
         for name, factory in factories:
             sources = self._sources_of_factory(factory)
-            if not sources or name in self._passed.assigned_after(node):
+            if not sources or ReplacedField(name, self._scope, self._passed).is_replaced_after(node):
                 continue
 
             hooks = hooks_that_set(cls, name) if runs_hooks else []

@@ -31,6 +31,11 @@ class Arguments(NamedTuple):
     fields: frozenset[str] = frozenset()
     #: Whether the call certainly has no other arguments.
     is_complete: bool = False
+    #: Whether the other parameters count as passed too, because the source does not show them.
+    may_pass_all: bool = False
+    #: The arguments that are a constant, or the `Instance` of a record. Each follows its keyword, or its position from the
+    #: end, which a receiver does not shift.
+    known: tuple[tuple[str | int, Any], ...] = ()
 
     def as_fields_of(self, cls: type[Any]) -> Arguments:
         values = [*zip(getattr(cls, "__match_args__", ()), self.positional), *self.keywords]
@@ -48,6 +53,8 @@ class Values(NamedTuple):
     unset_flags: frozenset[str]
     #: The newest version of the class.
     version: int
+    #: The constant or `Instance` that this call passes for a parameter, if that is used as a key or dumped.
+    known: frozenset[tuple[str, Any]] = frozenset()
 
     def arguments_of(self, call: ast.Call, scope: Scope) -> Arguments:
         def has_value(value: ast.expr) -> bool:
@@ -189,16 +196,37 @@ class Parameters:
         comparisons = [node for node in nodes if isinstance(node, ast.Compare)]
         compared = {_tested_name(node)[0] for node in comparisons if _is_comparison_with_none(node)}
         self._with_fallback = self._optional.difference(flags) | compared
+        self._keys_and_dumped = self._named.intersection(map(_key_or_dumped_name, nodes))
 
     def values_for(self, arguments: Arguments, version: int, *, is_bound: bool) -> Values:
         given = [*zip(self._positional[is_bound:], arguments.positional), *arguments.keywords]
         passed = {name for name, has_value in given if has_value}
         empty = {name for name, has_value in given if not has_value}
+        if arguments.may_pass_all:
+            passed |= self._named - empty
 
         items = {f"{self._kwargs.arg}[{name}]" for name in passed - self._named} if self._kwargs else set()
         unset_flags = self._false_flags - passed - empty if arguments.is_complete else frozenset()
         optional = (self._optional - passed) | empty
-        return Values(arguments.fields | (passed & self._with_fallback) | items, optional, unset_flags, version)
+        known = self._known_values(arguments, is_bound=is_bound)
+        return Values(arguments.fields | (passed & self._with_fallback) | items, optional, unset_flags, version, known)
+
+    def _known_values(self, arguments: Arguments, *, is_bound: bool) -> frozenset[tuple[str, Any]]:
+        """Leaves out those that cannot matter, because the function is read again for each value."""
+        names: dict[str | int, str] = dict(enumerate(self._positional[is_bound:], start=-len(arguments.positional)))
+        known = [(names.get(place, str(place)), value) for place, value in arguments.known]
+        return frozenset((name, value) for name, value in known if name in self._keys_and_dumped)
+
+
+def _key_or_dumped_name(node: ast.AST) -> str:
+    match node:
+        case (
+            ast.Subscript(slice=ast.Name(id=name))
+            | ast.Call(func=ast.Attribute(attr="get"), args=[ast.Name(id=name), *_])
+            | ast.Attribute(value=ast.Name(id=name), attr="model_dump" | "dict")
+        ):
+            return name
+    return ""
 
 
 def _named(parameters: ast.arguments) -> list[ast.arg]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import enum
 import functools
 import gc
 import itertools
@@ -13,14 +12,16 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ..._replicated.definition.methods import Method
-from .names import UNKNOWN, Attributes, Bound, Instance, Scope, class_of, is_a
+from ..._replicated.versions.sources import syntax_of
+from .handler_keys import SCALARS, HandlerKeys
+from .names import UNKNOWN, Attributes, Bound, Instance, Scope, class_of, is_a, unbind
+from .syntax import nodes_in, variable_name
 
 #: A container may be a large table of data, which must not slow the start.
 _MAX_ITEMS: Final = 500
 _MAX_PARTS: Final = 100
 _SEQUENCES: Final = (list, tuple, set, frozenset)
 _MAPPINGS: Final = (dict, types.MappingProxyType)
-_SCALARS: Final = frozenset((str, bytes, int, float, bool, type(None)))
 #: The class attributes that stand for a slot, and for a field of a NamedTuple.
 _FIELD_DESCRIPTORS: Final = (types.MemberDescriptorType, type(vars(Instance)["annotation"]))
 #: What these return has the items of their argument.
@@ -30,9 +31,10 @@ _COPYING_FUNCTIONS: Final = (list, tuple, sorted, reversed)
 class Handlers:
     """Knows the expressions of one function that select from such a container, and the variables that they assign."""
 
-    def __init__(self, scope: Scope, attributes: Attributes) -> None:
+    def __init__(self, scope: Scope, attributes: Attributes, keys: HandlerKeys) -> None:
         self._scope = scope
         self._attributes = attributes
+        self._keys = keys
         self.variables: dict[str, list[Any]] = {}
 
     def selected_by(self, node: ast.expr) -> list[Any]:
@@ -121,24 +123,10 @@ class Handlers:
         if not containers:
             return []
 
-        constant = self._constant(key)
-        if constant is UNKNOWN:
+        keys = self._keys.values_of(key)
+        if UNKNOWN in keys:
             return _objects(value for container in containers for _, value in _entries(container))
-        return _objects(_item(container, constant) for container in containers)
-
-    def _constant(self, key: ast.expr) -> Any:
-        """Returns the value of a literal, a constant in capitals, or a member of an enum."""
-        match key:
-            case ast.Constant(value=value):
-                return value
-            case ast.UnaryOp(op=ast.USub(), operand=ast.Constant(value=int(number))):
-                return -number
-            case ast.Attribute(value=owner, attr=name) if is_a(cls := self._scope.resolve(owner), enum.EnumMeta):
-                return cls.__members__.get(name, UNKNOWN)
-            case ast.Name(id=name) | ast.Attribute(attr=name) if name.isupper():
-                value = self._scope.resolve(key)
-                return value if type(value) in _SCALARS or is_a(value, enum.Enum) else UNKNOWN
-        return UNKNOWN
+        return _objects(_item(container, one) for container in containers for one in keys)
 
 
 def as_function(handler: Any) -> Any:
@@ -153,17 +141,22 @@ def is_unbound_method(function: Any) -> bool:
 
 
 def may_call_arguments(function: Any) -> bool:
-    """Most built-in functions, such as `callable` and `print`, only look at a function that they get."""
+    """Many functions, such as `callable` or a helper that checks for None, only look at a function that they get."""
     if any(function is one for one in (map, filter, sorted, min, max, functools.partial, functools.reduce)):
         return True
-    return is_a(function, (Bound, types.FunctionType))
+
+    function = unbind(function)[0]
+    tree = syntax_of(function) if is_a(function, types.FunctionType) else None
+    nodes = [] if tree is None else nodes_in(tree)
+    parameters = {node.arg for node in nodes if isinstance(node, ast.arg)}
+    return any(isinstance(node, ast.Call) and variable_name(node.func) in parameters for node in nodes)
 
 
 def _objects(values: Iterable[Any]) -> list[Any]:
     """Leaves out the values that lead to no further function. One record of plain data has the methods of them all."""
     objects: dict[object, Any] = {}
     for one in itertools.islice(values, _MAX_ITEMS):
-        if one is not UNKNOWN and type(one) not in _SCALARS:
+        if one is not UNKNOWN and type(one) not in SCALARS:
             objects.setdefault(_classes_of_plain_data(one) or id(one), one)
     return list(objects.values())
 

@@ -55,10 +55,10 @@ def hooks_that_set(cls: Any, name: str) -> list[Any]:
     hooks = [getattr(cls, method, None) for method in ("__init__", "__post_init__")]
     if is_model(cls):
         hooks += [one.func for one in cls.__pydantic_decorators__.model_validators.values()]
-    return [hook for hook in hooks if _sets_field(unbind(hook)[0], name)]
+    return [hook for hook in hooks if sets_field(unbind(hook)[0], name)]
 
 
-def _sets_field(function: Any, name: str) -> bool:
+def sets_field(function: Any, name: str) -> bool:
     tree = syntax_of(function) if is_a(function, types.FunctionType) and not is_of_model_library(function) else None
     is_set = False
     for node in () if tree is None else nodes_in(tree):

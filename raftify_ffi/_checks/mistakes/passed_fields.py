@@ -12,9 +12,9 @@ import msgspec
 
 from ..._replicated.codec.compare import field_names
 from ..._util.models import is_model
-from .names import Scope, class_of, is_a
+from .names import Instance, Scope, class_of, is_a
 from .outputs import is_logging
-from .syntax import children_of, nodes_in
+from .syntax import children_of, is_variable, nodes_in
 
 #: The options of `model_dump` that add no key.
 _DUMP_OPTIONS: Final = {
@@ -60,8 +60,11 @@ class _Change(NamedTuple):
 class PassedFields:
     """Follows the dicts in the variables of one function. The caller reports each node in the order in which it runs."""
 
-    def __init__(self, scope: Scope, tree: ast.FunctionDef | ast.Lambda, nodes: list[ast.AST]) -> None:
-        """`nodes` lists every node in the function."""
+    def __init__(
+        self, scope: Scope, tree: ast.FunctionDef | ast.Lambda, nodes: list[ast.AST], passed: dict[str, Any]
+    ) -> None:
+        """`nodes` lists every node in the function, and `passed` has what is known of its arguments."""
+        self._passed = passed
         self._scope = scope
         self._tree = tree
         self._nodes = nodes
@@ -91,17 +94,17 @@ class PassedFields:
         return _merged(self.of_dict(one.value) for one in call.keywords if one.arg in ("update", None))
 
     def of_assignment(self, target: ast.Attribute) -> Passed:
-        statement = self._parent_of(target)
+        statement = self.parent_of(target)
         return _passed(statement.value) if isinstance(statement, ast.Assign) else Passed.OBJECT
 
     def assigned_after(self, call: ast.Call) -> set[str]:
         """Returns the fields that the call's result gets right afterwards, as in `note.id = …`."""
-        statement = self._parent_of(call)
+        statement = self.parent_of(call)
         match statement:
-            case ast.Attribute(attr="model_copy") if isinstance(copy := self._parent_of(statement), ast.Call):
+            case ast.Attribute(attr="model_copy") if isinstance(copy := self.parent_of(statement), ast.Call):
                 return set(self.of_update(copy) or ())
             case ast.Assign(targets=[ast.Name(id=variable)]) | ast.AnnAssign(target=ast.Name(id=variable)):
-                block = self._block_of(statement)
+                block = self.block_of(statement)
             case _:
                 return set()
 
@@ -109,11 +112,11 @@ class PassedFields:
         for following in block[block.index(statement) + 1 :]:
             match following:
                 case ast.Assign(targets=[ast.Attribute(value=ast.Name(id=owner), attr=name)]) if owner == variable:
-                    if any(_is_variable(one, variable) for one in nodes_in(following.value)):
+                    if any(is_variable(one, variable) for one in nodes_in(following.value)):
                         break
                     names.add(name)
                 case _ if isinstance(following, ast.Return) or any(
-                    _is_variable(one, variable) for one in nodes_in(following)
+                    is_variable(one, variable) for one in nodes_in(following)
                 ):
                     break
         return names
@@ -121,11 +124,11 @@ class PassedFields:
     def is_only_dumped(self, call: ast.Call) -> bool:
         """Returns whether nothing but `model_dump` uses the call's result."""
         uses: list[ast.AST] = [call]
-        match self._parent_of(call):
+        match self.parent_of(call):
             case ast.Assign(targets=[ast.Name() as target]) | ast.AnnAssign(target=ast.Name() as target):
-                uses = [one for one in self._nodes if _is_variable(one, target.id) and one is not target]
+                uses = [one for one in self._nodes if is_variable(one, target.id) and one is not target]
 
-        users = [self._parent_of(one) for one in uses]
+        users = [self.parent_of(one) for one in uses]
         return bool(users) and all(isinstance(one, ast.Attribute) and one.attr in _DUMP_METHODS for one in users)
 
     def record_class_of(self, node: ast.expr) -> Any:
@@ -135,6 +138,10 @@ class PassedFields:
                 return self.record_class_of(original)
 
         cls = class_of(self._scope.resolve(node))
+        passed = self._passed.get(node.id) if isinstance(node, ast.Name) else None
+        if is_a(passed, Instance) and cls in class_of(passed).__mro__:  # the annotation may name a base class
+            cls = class_of(passed)
+
         # A class without fields, such as `BaseModel`, stands for its subclasses.
         return cls if is_a(cls, type) and field_names(cls) else None
 
@@ -155,7 +162,7 @@ class PassedFields:
             case ast.DictComp(key=ast.Name(id=name), generators=[loop]):
                 match loop.target, loop.iter:
                     case ast.Tuple(elts=[key, _]), ast.Call(func=ast.Attribute(value=source, attr="items")):
-                        return self.of_dict(source) if _is_variable(key, name) else None
+                        return self.of_dict(source) if is_variable(key, name) else None
             case ast.Attribute(value=record, attr="__dict__"):
                 return self._of_model(record)
             case ast.Call():
@@ -200,7 +207,7 @@ class PassedFields:
             return
 
         fields = None if value is None else self.of_dict(value)
-        if fields is not None and self._has_other_name(target.id, self._parent_of(target)):
+        if fields is not None and self._has_other_name(target.id, self.parent_of(target)):
             fields = None
         self._record(target, fields)
 
@@ -209,8 +216,8 @@ class PassedFields:
         if all(change.fields is None for change in self._changes.get(node.id, ())):
             return
 
-        parent = self._parent_of(node)
-        around = self._parent_of(parent)
+        parent = self.parent_of(node)
+        around = self.parent_of(parent)
         match parent, around:
             case ast.Subscript(slice=key, ctx=ast.Store()), ast.Assign(value=value) | ast.AnnAssign(
                 value=ast.expr() as value
@@ -258,7 +265,7 @@ class PassedFields:
                 return None
 
             around_change = self._statements_around(change.place)
-            if around_change and any(one in statements for one in self._block_of(around_change[0])):
+            if around_change and any(one in statements for one in self.block_of(around_change[0])):
                 loops = [
                     one for one in statements if isinstance(one, (ast.For, ast.While)) and one not in around_change
                 ]
@@ -270,7 +277,7 @@ class PassedFields:
     def _statements_around(self, node: ast.AST) -> list[ast.stmt]:
         """Returns the innermost one first."""
         statements = []
-        while (node := self._parent_of(node)) is not self._tree:
+        while (node := self.parent_of(node)) is not self._tree:
             if isinstance(node, ast.stmt):
                 statements.append(node)
         return statements
@@ -301,7 +308,7 @@ class PassedFields:
         if isinstance(assignment, ast.Assign) and len(assignment.targets) > 1:
             return True
         if isinstance(assignment, ast.NamedExpr):
-            return not isinstance(self._parent_of(assignment), _READING_NODES)
+            return not isinstance(self.parent_of(assignment), _READING_NODES)
 
         for node in self._nodes:
             if isinstance(node, (ast.Global, ast.Nonlocal)) and name in node.names:
@@ -311,17 +318,17 @@ class PassedFields:
             if isinstance(node, ast.MatchMapping) and node.rest == name:
                 return True
             is_nested = isinstance(node, (ast.FunctionDef, ast.Lambda)) and node is not self._tree
-            if is_nested and any(_is_variable(one, name) for one in nodes_in(node)):
+            if is_nested and any(is_variable(one, name) for one in nodes_in(node)):
                 return True
         return False
 
-    def _parent_of(self, node: ast.AST) -> ast.AST:
+    def parent_of(self, node: ast.AST) -> ast.AST:
         if not self._parents:  # most functions never need them
             self._parents = {child: parent for parent in self._nodes for child in children_of(parent)}
         return self._parents.get(node, self._tree)
 
-    def _block_of(self, statement: ast.AST) -> list[Any]:
-        parent = self._parent_of(statement)
+    def block_of(self, statement: ast.AST) -> list[Any]:
+        parent = self.parent_of(statement)
         blocks = (getattr(parent, name, None) for name in ("body", "orelse", "finalbody"))
         return next((block for block in blocks if isinstance(block, list) and statement in block), [statement])
 
@@ -333,6 +340,9 @@ def is_of_model_library(function: Any) -> bool:
 
 def _dumped(cls: Any, method: str, options: list[ast.keyword]) -> Fields:
     if not is_model(cls) or not _dumps_by_name(cls, method) or not all(one.arg in _DUMP_OPTIONS for one in options):
+        return None
+
+    if cls.model_config.get("extra") == "allow":
         return None
 
     names = {*cls.model_fields, *cls.model_computed_fields}
@@ -355,10 +365,6 @@ def _literal_names(node: ast.expr) -> set[str] | None:
         return None
     names = [str(one.value) for one in node.elts if isinstance(one, ast.Constant)]
     return set(names) if len(names) == len(node.elts) else None
-
-
-def _is_variable(node: ast.AST, name: str) -> bool:
-    return isinstance(node, ast.Name) and node.id == name
 
 
 def _assigns(statement: ast.stmt, name: str) -> bool:

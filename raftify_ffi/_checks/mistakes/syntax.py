@@ -44,6 +44,10 @@ def variable_name(node: ast.AST) -> str:
     return ""
 
 
+def is_variable(node: ast.AST, name: str) -> bool:
+    return isinstance(node, ast.Name) and node.id == name
+
+
 def name_bound_by(node: ast.AST) -> str | None:
     if isinstance(node, ast.arg):
         return node.arg

@@ -171,18 +171,20 @@ class FieldAccess:
 
 def mentioned_names(function: Callable[..., Any], classes: Iterable[type[Any]]) -> set[str]:
     """Returns the names in a function, and in the application's functions and methods that it names."""
+    return {name for one in mentioned_functions(function, classes) for name in _names_in(one.__code__)}
+
+
+def mentioned_functions(function: Callable[..., Any], classes: Iterable[type[Any]]) -> Iterator[types.FunctionType]:
+    """Yields a function of the application, and those that it names, directly or through others."""
     members = [vars(base) for cls in classes for base in cls.__mro__]
-    names: set[str] = set()
     functions = [inspect.unwrap(function)]
     for one in functions:  # it grows meanwhile
         if not inspect.isfunction(one) or _is_from_a_library(one):
             continue
-        own_names = set(_names_in(one.__code__))
-        names |= own_names
-        for found in _named_functions(own_names, [one.__globals__, *members]):
+        yield one
+        for found in _named_functions(set(_names_in(one.__code__)), [one.__globals__, *members]):
             if found not in functions:
                 functions.append(found)
-    return names
 
 
 def _is_from_a_library(function: Callable[..., Any]) -> bool:

@@ -14,7 +14,7 @@ from support.replicated.ticket_desk import Archive, Desk, OldDesk
 from support.running.cli_runner import raftify_cli
 
 UNFILLED = r"`\w+\.(\w+)` reads `\w+`, which is not filled in until version 2 is active"
-SUSPECTS = {"direct", "through_helper", "archived", "with_fallback", "count", "is_indexed"}
+SUSPECTS = {"direct", "through_helper", "archived", "count", "is_indexed"}
 
 
 async def test_a_query_is_answered_with_the_default_and_named_once(
@@ -32,6 +32,8 @@ async def test_a_query_is_answered_with_the_default_and_named_once(
             assert await caller.call(Desk.with_fallback, "ann") == [1]
             assert await caller.call(Desk.versioned, "ann") is None
             assert await caller.call(Desk.current_limit) == 10
+            assert await caller.call(Desk.summary) == {"by_owner": 1}
+            assert await caller.at("archive").call(Archive.count_or_length) == 1
             with pytest.raises(Refused):
                 await caller.call(Desk.marked, "ann")
 

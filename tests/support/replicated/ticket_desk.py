@@ -36,6 +36,10 @@ class Archive(Replicated):
     def count(self) -> int:
         return self.total
 
+    @query
+    def count_or_length(self) -> int:
+        return self.total or len(self.closed)
+
 
 def numbers_of(desk: Desk, owner: str) -> list[int]:
     return [number for (_, number), _ in desk.by_owner.scan(prefix=(owner,))]
@@ -62,7 +66,7 @@ class Desk(Replicated, version=2):
     def fill_index(self) -> None:
         for number, owner in self.owners.items():
             self.by_owner[owner, number] = None
-        self.has_index = True
+        self.has_index = len(self.owners) <= self.limit
 
     @query
     def direct(self, owner: str) -> list[int]:
@@ -92,6 +96,10 @@ class Desk(Replicated, version=2):
     @query(since=2)
     def marked(self, owner: str) -> list[int]:
         return numbers_of(self, owner)
+
+    @query
+    def summary(self) -> dict[str, int]:
+        return {"by_owner": len(self.owners)}
 
     @query
     def current_limit(self) -> int:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi._checks.mistakes.calls import find_calls
+from raftify_ffi._checks.mistakes.handler_keys import HandlerKeys
 from raftify_ffi._checks.mistakes.handlers import Handlers
 from raftify_ffi._checks.mistakes.names import UNKNOWN, Attributes, Scope
 from raftify_ffi._replicated.definition.replicated import versions_of
@@ -40,6 +41,13 @@ class Card(Form):
     id: UUID = field(default_factory=uuid4)
 def add_id(fields):
     fields["id"] = UUID(int=1)
+def stamp(note):
+    note.id = UUID(int=1)
+def convert(draft: Draft):
+    fields = draft.model_dump()
+    return Note(**fields)
+class Open(BaseModel, extra="allow"):
+    pass
 class Desk(Replicated):
     @command
     def run(
@@ -54,7 +62,7 @@ DUMP = "fields = draft.model_dump()\n"
     "body",
     [
         f"{DUMP}Note(**fields)",
-        f"{DUMP}Note.model_validate(fields)",
+        f"{DUMP}self.note = Note.model_validate(fields)",
         f"{DUMP}Note.model_construct(**fields)",
         f"{DUMP}Card(**fields)",
         f"{DUMP}Note(**{{**fields, 'title': ''}})",
@@ -84,6 +92,9 @@ DUMP = "fields = draft.model_dump()\n"
         "for one in drafts:\n    one = one.model_dump()\n    Note(**one)",
         f"if maybe:\n    {DUMP}else:\n    fields = {{}}\nNote(**fields)",
         f"{DUMP}for _ in row:\n    Note(**fields)",
+        f"{DUMP}made = Note(**fields)\nif maybe:\n    made.id = id",
+        f"{DUMP}made = Note(**fields)\nself.notes[made.id] = made\nmade.id = id",
+        "convert(note)\nconvert(draft)",
     ],
 )
 def test_a_dump_that_lacks_a_field_gets_a_warning(load: Load, body: str) -> None:
@@ -113,6 +124,15 @@ def test_a_dump_that_lacks_a_field_gets_a_warning(load: Load, body: str) -> None
         f"{DUMP}made = Note(**fields)\nmade.title = ''\nmade.id = id",
         f"{DUMP}Note(**fields).model_copy(update={{'id': id}})",
         f"{DUMP}Card('', id, **fields)",
+        f"{DUMP}made = Note(**fields)\nmade.id = UUID(made.title)",
+        f"{DUMP}made = Note(**fields)\nmade.id, made.title = id, ''",
+        f"{DUMP}made = Note(**fields)\nself.notes[made.title] = made\nmade.id = id",
+        f"{DUMP}made = Note(**fields)\nstamp(made)",
+        f"{DUMP}made = Note(**fields)\nreturn made.model_copy(update=self.stamps())",
+        f"{DUMP}dataclasses.replace(Card(**fields), id=id)",
+        "fields = Open(id=id).model_dump()\nNote(**fields)",
+        "convert(note)",
+        f"{DUMP}Note.model_validate(fields)",
         f"same = {DUMP}same['id'] = id\nNote(**fields)",
         f"def complete():\n    fields['id'] = id\n{DUMP}complete()\nNote(**fields)",
         f"fields = note.model_dump()\nif maybe:\n    {DUMP}    return\nNote(**fields)",
@@ -171,7 +191,8 @@ def test_a_field_may_be_passed_at_the_path_of_its_alias(load: Load) -> None:
 
 HANDLERS = """
 import logging, time, types
-from typing import ClassVar
+from functools import partial
+from typing import ClassVar, Literal
 log = logging.getLogger("desk")
 class Event(Enum):
     SHIP = "ship"
@@ -203,15 +224,26 @@ class Measured:
         self.seconds += time.perf_counter() - start
 measured_pay, measured_ship = Measured(pay), Measured(ship)
 def find(event):
+    return CLOCKS[event]
+def apply(handler):
+    return handler()
+def find_step(event):
     return BY_NAME[event]
-def apply(handler, desk):
-    handler(desk)
+def apply_step(handler, desk):
+    handler(desk, desk.raft.now)
+def name_of(handler):
+    return handler.__name__
+def dispatch(desk, event):
+    BY_NAME[event](desk)
+def dispatch_literal(desk, event: Literal["pay"]):
+    BY_NAME[event](desk)
 PAY = "pay"
 BY_NAME = {"pay": pay, "ship": ship}
 BY_EVENT = types.MappingProxyType({Event.PAY: pay, Event.SHIP: ship})
 STEPS = [pay, ship]
 RULES = (Rule("pay", pay), Rule("ship", ship))
-OBJECTS, CLASSES, CLOCKS = {"ship": Shipper()}, {"ship": Shipper}, {"wall": time.time}
+OBJECTS, CLASSES, CLOCKS = {"ship": Shipper()}, {"ship": Shipper}, {"wall": lambda: time.time()}
+BUILTINS = {"wall": time.time}
 SHIPPER, BUS = Shipper(), Bus()
 class Desk(Replicated):
     at: float = 0
@@ -254,9 +286,14 @@ class Desk(Replicated):
         "OBJECTS[event].handle(self)",
         "CLASSES[event]().handle(self)",
         "self.at = CLOCKS[event]()",
+        "self.at = BUILTINS[event]()",
         "BUS.send(event, self)",
-        "find(event)(self)",
-        "apply(BY_NAME[event], self)",
+        "self.at = find(event)()",
+        "self.at = apply(CLOCKS[event])",
+        "dispatch(self, event)",
+        "dispatch(self, 'pay')\ndispatch(self, 'ship')",
+        "for name in ('pay', 'ship'):\n    BY_NAME[name](self)",
+        "name = 'pay'\nname = event or name\nBY_NAME[name](self)",
     ],
 )
 def test_a_handler_that_reads_the_clock_gets_a_warning(load: Load, body: str) -> None:
@@ -280,6 +317,15 @@ def test_a_handler_that_reads_the_clock_gets_a_warning(load: Load, body: str) ->
         "for rule in RULES:\n    self.at = len(rule.name.upper())",
         "log.info('%s at %s', BY_NAME[event], CLOCKS[event]())",
         "BY_NAME = {'pay': pay}\nBY_NAME[event](self)",
+        "name = 'pay'\nBY_NAME[name](self)",
+        "for name in ('pay',):\n    BY_NAME[name](self)",
+        "dispatch(self, 'pay')\ndispatch(self, event=PAY)",
+        "dispatch_literal(self, event)",
+        "BY_NAME[event](*(self, self.raft.now))",
+        "find_step(event)(self, self.raft.now)",
+        "apply_step(BY_NAME[event], self)",
+        "partial(BY_NAME[event], now=self.raft.now)(self)",
+        "self.at = len(name_of(CLOCKS[event]))",
     ],
 )
 def test_a_handler_that_cannot_read_the_clock_gets_no_warning(load: Load, body: str) -> None:
@@ -304,7 +350,8 @@ def run():
 """
     module = load(program)
     attributes = Attributes([])
-    handlers = Handlers(Scope(module.run, UNKNOWN, attributes), attributes)
+    scope = Scope(module.run, UNKNOWN, attributes)
+    handlers = Handlers(scope, attributes, HandlerKeys(scope, [], {}))
     assert handlers.elements_of(ast.Name("RULES")) == [module.RULES[0], *module.RULES[-3:]]
 
 
@@ -404,12 +451,19 @@ class Tariff(BaseModel):
     def tax(self) -> int:
         return self._tax()
     #method
+def forget(model):
+    for name in model.__dict__.keys() - Tariff.model_fields.keys():
+        del model.__dict__[name]
 class Desk(Replicated):
     tariffs: dict[str, Tariff]
+    rows: Table[str, Tariff]
+    @query
+    def quote(self) -> int:
+        return self.tariffs["a"].tax
     def _find(self):
         return self.tariffs["a"]
     @command
-    def run(self, changes: dict[str, int]) -> None:
+    def run(self, changes: dict[str, int], given: Tariff) -> None:
         tariff = self.tariffs["a"]
         BODY
 """
@@ -439,6 +493,13 @@ def test_a_copy_that_outdates_a_cached_property_gets_a_warning(load: Load, body:
         ("copy = tariff.model_copy(update={'net': 1})\nTariff(**copy.model_dump())", {}),
         ("tariff.model_copy(update={'name': ''})", {}),
         (f"{COPY}\nself.tariffs['a'].__dict__.pop('tax', None)", {}),
+        ("given.model_copy(update={'net': 1})", {}),
+        ("row = self.rows['a']\nrow.model_copy(update={'net': 1})", {}),
+        ("Tariff().model_copy(update={'net': 1})", {}),
+        ("return tariff.model_copy(update={'net': 1})", {}),
+        ("tariff.model_copy(update=self.new_name())", {}),
+        ("forget(tariff.model_copy(update={'net': 1}))", {}),
+        (COPY, {'["a"].tax': '["a"].net'}),
         (COPY, {"@cached_property": "@property"}),
         (COPY, {"tariffs: dict": "tariffs: Table"}),
         (COPY, {"#method": "def model_copy(self, update): return Tariff(**dict(self) | update)"}),
