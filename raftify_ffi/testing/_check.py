@@ -13,7 +13,9 @@ from .. import Datastore, Replicated
 from .._apply.byte_store import inspect_store
 from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
+from .._replicated.api.classes import interface_of
 from .._replicated.api.datastores import new_machine
+from .._replicated.api.nodes import Benefit, with_hint
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference
@@ -228,6 +230,10 @@ _FAULT_MESSAGES: Final = {
 }
 
 
+#: The kinds of faults that a datastore does not have.
+_DATASTORE_BENEFITS: Final = {"processes": Benefit.ANY_CODE, "stops": Benefit.REJECTIONS, "half": Benefit.REJECTIONS}
+
+
 def _line_of(found: _Found) -> str:
     if found.pair is None:
         return ""
@@ -255,6 +261,8 @@ def _told(found: _Found, steps: list[Step], store: object) -> str:
     told = _FAULT_MESSAGES[found.kind].format(step=step, text=text).rstrip()
     if found.kind == "processes" and isinstance(store, Replicated):
         told += " For time and random numbers, use self.raft.now and self.raft.random."
+    if found.kind in _DATASTORE_BENEFITS and isinstance(store, Replicated):
+        told = with_hint(told.removesuffix("."), _DATASTORE_BENEFITS[found.kind], interface_of(type(store))) + "."
     if line := _line_of(found):
         told += f"\n\nThe line:\n    {line}"
     variable = name.lower() if isinstance(store, Replicated) else "store"

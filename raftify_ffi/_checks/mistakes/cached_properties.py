@@ -182,4 +182,4 @@ def _source(cls: type[Any], name: str) -> Source:
         f"changes a copy of a {cls.__name__}, which keeps the outdated value of the cached_property {where} on the nodes "
         "that have read it"
     )
-    return Source(where, problem, f"Make {where} a plain `@property`", needs_context=False)
+    return Source(where, problem, f"Make {where} a plain `@property`", needs_context=False, suits_datastore=False)

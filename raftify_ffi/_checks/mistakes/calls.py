@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from ..._replicated.definition.datastore_hints import Benefit, with_hint
 from ..._replicated.definition.interface import ALARM_HANDLER, Interface
 from ..._replicated.definition.replicated import Replicated
 from ..._replicated.definition.upgrades import has_upgrade
@@ -104,7 +105,7 @@ def find_calls(interface: Interface) -> list[Finding]:
                 for call in search.calls_from(method):
                     subject = f"{call.place} {call.field} {call.source.name}"
                     reached.setdefault(subject, {}).setdefault(name, call)
-    return [_finding(subject, calls) for subject, calls in reached.items()]
+    return [_finding(interface, subject, calls) for subject, calls in reached.items()]
 
 
 def _entry_points(interface: Interface, attributes: Attributes) -> Iterator[tuple[str, Any]]:
@@ -129,7 +130,7 @@ def _entry_points(interface: Interface, attributes: Attributes) -> Iterator[tupl
             yield f"{cls.__name__}.{name}", bind(attributes.of_class(cls, name), cls, Instance(cls))
 
 
-def _finding(subject: str, calls: dict[str, _Call]) -> Finding:
+def _finding(interface: Interface, subject: str, calls: dict[str, _Call]) -> Finding:
     first, *others = calls
     call = calls[first]
     if call.field:
@@ -146,7 +147,12 @@ def _finding(subject: str, calls: dict[str, _Call]) -> Finding:
     problem = f"{call.place}: {first} {action}"
     if others:
         problem += f"; this line is also reached from {', '.join(others)}"
-    return Finding(Check.CALL, subject, problem, f"{advice}. {_DEPLOYING}", "that line")
+
+    advice = f"{advice}. {_DEPLOYING}"
+    is_in_migration = f"{interface.cls.__name__}.upgrade" in calls and has_upgrade(interface.cls)
+    if call.source.suits_datastore and not is_in_migration:
+        advice = with_hint(advice, Benefit.ANY_CODE, interface)
+    return Finding(Check.CALL, subject, problem, advice, "that line")
 
 
 class _Search:
@@ -523,7 +529,8 @@ class _FunctionReader(ast.NodeVisitor):
         return arguments
 
     def _known_arguments(self, call: ast.Call) -> Iterator[tuple[str | int, Any]]:
-        places = [*enumerate(call.args, start=-len(call.args)), *((one.arg or "", one.value) for one in call.keywords)]
+        places: list[tuple[str | int, ast.expr]] = [*enumerate(call.args, start=-len(call.args))]
+        places += [(one.arg, one.value) for one in call.keywords if one.arg]
         for place, argument in places:
             if (constant := constant_of(argument, self._scope)) is not UNKNOWN:
                 yield place, constant

@@ -43,4 +43,5 @@ def _is_outside_state(target: ast.expr, global_names: set[str], scope: Scope) ->
 
 
 def _source(name: str) -> Source:
-    return Source(name, f"uses the counter {name}, which is not part of the state, so a restart resets it", _ADVICE)
+    problem = f"uses the counter {name}, which is not part of the state, so a restart resets it"
+    return Source(name, problem, _ADVICE, suits_datastore=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..._replicated.definition.datastore_hints import Benefit, with_hint
 from ..._replicated.definition.interface import Interface
 from .findings import Check, Finding
 from .silencing import is_state_field_silenced
@@ -18,4 +19,8 @@ def differing_replay(interface: Interface, label: str, index: int) -> list[Findi
         "stored twice, and a dependency that has changed. Run the commands with raftify_ffi.testing.check to find the "
         "line. The node keeps the replayed state, so run `raftify_cli verify` to compare it with the other members'"
     )
-    return [Finding(Check.REPLAY, label, problem, advice, f"the declaration of {label}")]
+    return [
+        Finding(
+            Check.REPLAY, label, problem, with_hint(advice, Benefit.ANY_CODE, interface), f"the declaration of {label}"
+        )
+    ]

@@ -29,6 +29,8 @@ class Source(NamedTuple):
     advice: str
     #: Whether only a method of a `Replicated` class can follow the advice.
     needs_context: bool = True
+    #: False if it is still a mistake when only the leader runs the command.
+    suits_datastore: bool = True
 
 
 class _Advice(NamedTuple):
@@ -137,7 +139,7 @@ def salted_hash(call: ast.Call, argument: Any) -> Source | None:
         return None
 
     forms = replacements.HASH_OF_TEXT if class_of(argument) is str else replacements.HASH_OF_BYTES
-    return UnstableFunction("hash", _HASH, forms).source_at(call)._replace(needs_context=False)
+    return UnstableFunction("hash", _HASH, forms).source_at(call)._replace(needs_context=False, suits_datastore=False)
 
 
 def generator_seeded_by(function: Any) -> random.Random | None:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 
 import msgspec
 
-from ..._replicated.versions.schema import Change, schema_changes
+from ..._replicated.versions.schema import Change, keeps_fields, schema_changes
 from .hashing.code_hashes import DEFAULT_PREFIX, UPGRADE, shown_name
 from .policy import Action, Occasion, Pair
 
@@ -47,6 +47,12 @@ class Comparison:
             advice = f"write `class {self._name}(…, version={self._active + 1})`"
             problems.append(Change(f"`{self._name}` still has version {self._active}", advice))
         return problems
+
+    @property
+    def needs_no_migration(self) -> bool:
+        """Whether the new release still has the active version, with all of its fields."""
+        old, new = self._old.schemas.get(self._active), self._new.schemas.get(self._active)
+        return old is not None and new is not None and keeps_fields(old, new)
 
     def _schemas(self) -> Iterator[Change]:
         active = self._active

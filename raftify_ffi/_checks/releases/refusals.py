@@ -6,6 +6,7 @@ from typing import Any
 
 from ..._errors import WrongDirectory
 from ..._model.config import DOWNTIME_PREFIX
+from ..._replicated.definition.datastore_hints import Benefit, with_hint
 from ..._replicated.definition.interface import Interface
 from ..._replicated.versions.schema import Change, listed
 from .comparison import Comparison
@@ -15,10 +16,13 @@ from .record import Record
 from .release import Start
 
 
-def check_directory(record: Record, version: int | None, version_hash: str, snapshot_index: int) -> None:
+def check_directory(
+    record: Record, version: int | None, version_hash: str, snapshot_index: int, newest: Interface | None = None
+) -> None:
     """Raises `WrongDirectory` unless every change since the last release is marked or accepted.
 
-    The other arguments are what the engine has stored. `version` is None if no version has that hash.
+    `newest` is this release's class. The other arguments are what the engine has stored. `version` is None if no version
+    has that hash.
     """
     if record.last is None:
         return
@@ -43,7 +47,11 @@ def check_directory(record: Record, version: int | None, version_hash: str, snap
                 f"record is outdated: change no code, delete {record.file} and start again"
             )
             sentences.insert(0, unrecorded)
-        raise _refusal(where, problems, ". ".join(sentences))
+
+        refusal = _refusal(where, problems, ". ".join(sentences))
+        if newest is not None and comparison.needs_no_migration:
+            refusal = WrongDirectory(with_hint(str(refusal), Benefit.EDITS, newest))
+        raise refusal
 
     if version_hash and version is None:
         advice = (

@@ -31,7 +31,7 @@ from ..._ffi.logs import NodeLog
 from ..._ffi.node_status import NativeStatus
 from ..._model.config import Config
 from ..._replicated.api.classes import Interface
-from ..._replicated.api.nodes import CodeChecks, Machine, needs_carry_over
+from ..._replicated.api.nodes import Benefit, CodeChecks, Machine, needs_carry_over, with_hint
 from ..._replicated.formats import CARRY_OVER_FORMAT
 from ..._util.threads import in_thread
 from ..running import RunningNode
@@ -67,8 +67,12 @@ async def open_code_watch(node_id: int, machine: Machine, directory: Path, confi
     if refuses:
         stored = await in_thread(lambda: stored_version(machine, str(directory)))
         with with_development_advice(directory):
-            check_directory(record, stored.number, stored.hash, stored.snapshot_index)
+            check_directory(record, stored.number, stored.hash, stored.snapshot_index, _newest(machine))
     return watch
+
+
+def _newest(machine: Machine) -> Interface:
+    return machine.declared[max(machine.declared)]
 
 
 class CodeWatch(CodeChecks):
@@ -330,8 +334,10 @@ class CodeWatch(CodeChecks):
     def set_report(self, key: str, text: str, *, is_error: bool) -> None:
         """Sets one part of the status's error or notice, and logs it once. An empty text removes it."""
         self._reports[key, is_error] = text
-        if text:
-            self._log(logging.ERROR if is_error else logging.WARNING, text)
+        if text and is_error:  # the status has only what to do now
+            self._log(logging.ERROR, with_hint(text, Benefit.EDITS, _newest(self._machine)))
+        elif text:
+            self._log(logging.WARNING, text)
 
         whole = ". ".join(part for (_, kind), part in self._reports.items() if part and kind == is_error)
         if self._node is not None and whole != self._published[is_error]:

@@ -1,5 +1,6 @@
 """What runs a class, for nodes and the testing tools. It imports nothing that only datastores need."""
 
+from ..definition.datastore_hints import Benefit, with_hint
 from ..machine.checkpoints import ReplayChecks
 from ..machine.code_checks import CodeChecks
 from ..machine.host import LoggedActivation, MachineHost
@@ -12,6 +13,7 @@ from ..versions.schema import Change
 
 __all__ = [
     "TIME_SHARE",
+    "Benefit",
     "Change",
     "CodeChecks",
     "LoggedActivation",
@@ -21,4 +23,5 @@ __all__ = [
     "answer_local_query",
     "inactive_fields",
     "needs_carry_over",
+    "with_hint",
 ]

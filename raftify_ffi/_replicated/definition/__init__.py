@@ -9,5 +9,6 @@
 - `atomic_classes.py`: `atomic=`, and the fields that it allows. `transactions.py`: running such a class's commands.
 - `direct_calls.py`: its other methods, when no node calls them.
 - `upgrades.py`: the versions that a class covers. `carry_over.py`: the fields that a migration keeps.
+- `datastore_hints.py`: the sentence with which messages mention `Datastore`.
 - `format_markers.py`, `costs.py` and `accounts.py`: the formats and memory of the library's parts.
 """

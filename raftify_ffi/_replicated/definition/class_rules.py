@@ -30,8 +30,8 @@ class ClassRules:
         """Called for each table. Raises `TypeError` if it cannot have these indexes."""
         if indexes:
             raise TypeError(
-                f"{table.where} has {indexes[0]!r}, but only a datastore can have indexes; derive the class from "
-                "Datastore, or keep a second table whose keys are those values"
+                f"{table.where} has {indexes[0]!r}, but only a datastore can have indexes; keep a second table whose "
+                "keys are those values"
             )
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:

@@ -10,7 +10,7 @@ import threading
 import types
 import typing
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 
@@ -30,8 +30,9 @@ from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
 from ..table.index_markers import reject_misplaced_index, split_indexes
-from .atomic_classes import first_atomic_version, takes_atomic_keyword
+from .atomic_classes import first_atomic_version, is_alarms, takes_atomic_keyword
 from .class_rules import ClassRules
+from .datastore_hints import Benefit, are_rejected_only_for_any, derives_from_kit_class
 from .direct_calls import wrap_methods
 from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
@@ -98,6 +99,30 @@ def _check_bound(cls: type[Any]) -> None:
         )
 
 
+@contextmanager
+def _hinting(cls: type[Any], benefit: Benefit, applies: Callable[[], bool] = lambda: True) -> Iterator[None]:
+    """Mentions `Datastore` in the rejection of a class that could be one."""
+    try:
+        yield
+    except TypeError as error:
+        may_be_outcome = Signature.is_running()  # its text must not change
+        if not may_be_outcome and _could_be_datastore(cls) and applies():
+            error.args = (f"{error}. {benefit.hint}",)
+        raise
+
+
+def _could_be_datastore(cls: type[Any]) -> bool:
+    """Reads only the annotations, because a rejected class has no layout."""
+    if cls.__raftify_rules__.is_datastore or derives_from_kit_class(cls):
+        return False
+
+    with suppress(NameError, TypeError):
+        hints = field_hints(cls, cls.__raftify__.names)
+        parts = [_part(name, name, additions.split_marker(one)[0]) for name, one in hints.items()]
+        return all(part is None or is_alarms(part) for part in parts)
+    return False
+
+
 def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any]) -> Signature:
     """Returns the signature of one method. Raises `NameError` for a type that is not defined yet."""
     if method.signature is None:
@@ -108,9 +133,10 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
         if attribute == ALARM_HANDLER and _marks_alarm_handler(cls):  # a marker must not require annotations
             hints = dict.fromkeys(inspect.signature(method.function).parameters, str) | {"return": type(None)} | hints
         frees_space = isinstance(method, Command) and method.frees_space
-        signature = Signature.declare(
-            f"{cls.__name__}.{attribute}", cls.__raftify__.name, method.function, hints, frees_space
-        )
+        with _hinting(cls, Benefit.ANY_TYPE, lambda: are_rejected_only_for_any(hints.values())):
+            signature = Signature.declare(
+                f"{cls.__name__}.{attribute}", cls.__raftify__.name, method.function, hints, frees_space
+            )
         signature = cls.__raftify_rules__.method_signature(signature, method)
         method.signature = method.signature or signature  # another thread may have finished first
     return method.signature
@@ -161,8 +187,11 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 isinstance(origin := typing.get_origin(annotation) or annotation, type)
                 and TableBackedMapping in origin.__mro__
             ):
-                tables[field] = cls.__raftify_rules__.table_type(where, annotation)
-                cls.__raftify_rules__.add_indexes(tables[field], indexes)
+                has_any = functools.partial(are_rejected_only_for_any, typing.get_args(annotation)[1:])
+                with _hinting(cls, Benefit.ANY_TYPE, has_any):
+                    tables[field] = cls.__raftify_rules__.table_type(where, annotation)
+                with _hinting(cls, Benefit.INDEXES):
+                    cls.__raftify_rules__.add_indexes(tables[field], indexes)
                 annotation = tables[field].as_dict
                 if field in added:
                     added[field] = added[field]._replace(default=tables[field].new)

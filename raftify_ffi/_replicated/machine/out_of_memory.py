@@ -22,6 +22,7 @@ from msgspec import msgpack
 from ..._apply.faults import Doubt
 from ..._capacity.object_sizes import contents_of
 from ..._capacity.plan import MemoryPlan
+from ..definition.datastore_hints import Benefit
 from ..definition.signature import ArgumentsOutOfMemory, Signature
 from ..formats import PRICED_MODELS_FORMAT
 from ..size.arguments import takes_sets
@@ -68,7 +69,7 @@ def explain_held_rows(error: MemoryError, where: str) -> None:
     error.args = (
         f"the node has run out of memory in {where}. A command of an atomic class keeps every row that it uses decoded, "
         "which can take 30 times its stored size. Give the node more memory until it has applied this command; "
-        "afterwards page through the table with several calls, or convert the class to a Datastore",
+        f"afterwards page through the table with several calls. {Benefit.LARGE_COMMANDS.hint}",
     )
 
 

@@ -21,6 +21,7 @@ from ..._util.allocator import check_headroom
 from ..._util.collector import without_collections
 from ..context import Moment
 from ..definition.alarm_handlers import interfaces_for_state
+from ..definition.datastore_hints import Benefit, with_hint
 from ..definition.hashes import read_description, written_description
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import versions_of
@@ -28,7 +29,7 @@ from ..formats import NEWEST_FORMAT
 from ..index_gaps import IndexGap
 from ..versions.class_checks import Enums, enums_of, renumbered
 from ..versions.history import Versions
-from ..versions.schema import Change, Schema, listed, schema_changes, schema_of
+from ..versions.schema import Change, Schema, keeps_fields, listed, schema_changes, schema_of
 from .chunks import ROW, Job, capture, chunks_of, row
 from .loader import Filling
 from .read_back import ReadBack
@@ -266,14 +267,18 @@ class Reading:
         kind = self.interface.cls.__name__
         version = self.interface.version + 1
         try:
-            changes = schema_changes(msgspec.convert(head, type=Schema), schema_of(self.interface), version)
+            old, new = msgspec.convert(head, type=Schema), schema_of(self.interface)
+            changes, needs_migration = schema_changes(old, new, version), not keeps_fields(old, new)
         except (ValueError, RecursionError, msgspec.MsgspecError):
-            changes = [Change("its header is invalid")]
-        return WrongDirectory(
+            changes, needs_migration = [Change("its header is invalid")], True
+
+        text = (
             f"the cluster's state does not match this {kind}: {listed(changes)}. Run the application that wrote the state, "
             f"or declare the changes in `class {kind}(…, version={version})`, start every node, and call "
             f"`raft.set_version({version})`"
         )
+        newest = self._interfaces[max(self._interfaces)]
+        return WrongDirectory(text if needs_migration else with_hint(text, Benefit.EDITS, newest))
 
     @property
     def is_empty(self) -> bool:

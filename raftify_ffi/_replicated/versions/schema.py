@@ -118,6 +118,11 @@ def schema_changes(old: Schema, new: Schema, version: int) -> list[Change]:
     return list(dict.fromkeys(_Comparison(old, new, version).changes()))
 
 
+def keeps_fields(old: Schema, new: Schema) -> bool:
+    """Returns whether it is the same class, and has only gained fields, if any."""
+    return old.name == new.name and old.fields.items() <= new.fields.items()
+
+
 def _parsed(text: str) -> TypeSyntax:
     """Text that cannot be parsed, such as a part with a bracket in its name, is compared as a whole."""
     try:
@@ -164,8 +169,7 @@ class _Comparison:
             return
 
         if new.atomic and not old.atomic:
-            keeps_fields = old.fields.items() <= new.fields.items()
-            advice = f"write `atomic=Since({self._version})`" if keeps_fields else self._migrate
+            advice = f"write `atomic=Since({self._version})`" if keeps_fields(old, new) else self._migrate
             yield Change(f"`{new.name}` was made atomic", advice)
         elif old.atomic and not new.atomic:
             yield Change(f"`{new.name}` is no longer atomic", f"write `atomic=True`, or {self._migrate}")
