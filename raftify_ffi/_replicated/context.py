@@ -138,8 +138,8 @@ class _Running(threading.local):
     on_access: Callable[[Any, str], None] | None = None
     #: The version that is being activated, from `KEPT_ROWS_FORMAT` on.
     keeps_rows_in: int | None = None
-    #: The library format for tables, or 0 outside of commands and activations (`codec/rows.py`, `table/typed.py`).
-    row_format: int = 0
+    #: The library format of the running command or activation, or else 0.
+    format: int = 0
     #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
     assigned_tables: Any = None
     #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
@@ -149,6 +149,14 @@ class _Running(threading.local):
 
 
 RUNNING: Final = _Running()
+
+
+def running_format() -> int:
+    """Returns the library format of the running command or activation, or else the newest one.
+
+    It also holds for an object that a command creates for its own use, whose `Moment` does not know the cluster's format.
+    """
+    return RUNNING.format or NEWEST_FORMAT
 
 
 def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
@@ -162,12 +170,12 @@ def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
 
 def without_node(function: Callable[..., T], *arguments: Any) -> T:
     """Calls a method of an object that has no node. It stores rows as a new cluster would, unless a command calls it."""
-    outer = RUNNING.row_format
-    RUNNING.row_format = outer or NEWEST_FORMAT
+    outer = RUNNING.format
+    RUNNING.format = outer or NEWEST_FORMAT
     try:
         return function(*arguments)
     finally:
-        RUNNING.row_format = outer
+        RUNNING.format = outer
 
 
 def attributes_of(owner: object) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from .zones import MissingZone, decode_if_zoned, decode_with_zones, has_named_zo
 
 def keeps_zones() -> bool:
     """Whether a row that this thread stores now keeps its named zones."""
-    return RUNNING.row_format >= ZONED_ROW_FORMAT
+    return RUNNING.format >= ZONED_ROW_FORMAT
 
 
 class RowEncoder(ResultEncoder):

@@ -17,7 +17,7 @@ from ..._util.blame import blame
 from ..codec.annotations import Kind
 from ..codec.compare import difference
 from ..codec.shapes import Shape
-from ..context import RESERVED_ATTRIBUTE, RUNNING, attributes_of, outside_transaction
+from ..context import RUNNING, attributes_of, outside_transaction, running_format
 from ..formats import EXACT_MODEL_FORMAT
 from ..table.changes import Changes, RowLimit
 from ..table.typed import Table
@@ -96,7 +96,7 @@ class Transactions:
             raise blame(where, AttributeError(text))
 
     def _check_field(self, where: str, state: Any, name: str, value: Any) -> None:
-        if problem := self._problem_of(name, value, attributes_of(state)[RESERVED_ATTRIBUTE]._format):
+        if problem := self._problem_of(name, value, running_format()):
             text = f"{where} was undone, because {type(state).__name__}.{name} {problem}"
             raise blame(where, TypeError(f"{text}; assign a value of its declared type"))
 

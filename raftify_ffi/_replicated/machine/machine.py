@@ -45,7 +45,6 @@ from ..snapshot.rows import Reading, head_of, snapshot_of
 from ..timed import timed_parts
 from ..versions.class_checks import enums_of, warnings_of
 from ..versions.history import Versions
-from ..versions.requested_format import tables_depend_on_format
 from .activation import Activation
 from .bootstrap import Bootstrap
 from .checkpoints import checked_afterwards, with_checkpoints
@@ -118,7 +117,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._has_inactive = False
         #: None unless a pending activation fills in such fields.
         self.unfilled: UnfilledFields | None = None
-        self._tables_need_format = False
         #: Set when a snapshot must replace the entry at which an upgrade failed. Otherwise a node with fixed code would
         #: succeed there on replay, and diverge from the others. Also set when a snapshot is needed to record the names
         #: of the enums, or the defaults of tables' rows.
@@ -289,7 +287,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         has_inactive = self._has_inactive
         is_shared = has_inactive or bool(self.interface.parts)
         transactions = transactions_of(self.interface.layout) if self.interface.is_atomic else None
-        row_format = moment._format if self._tables_need_format else 0
         row_check = self._row_check
         watches_rows = row_check.has_tables and not has_inactive  # a row does not store its inactive fields
 
@@ -317,8 +314,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 RUNNING.moment = moment
                 if has_inactive:
                     RUNNING.drafts = Drafts(moment.version, moment._format)
-            if row_format:
-                RUNNING.row_format = row_format
+            RUNNING.format = moment._format
             if watches_rows:
                 command = (signature.signature if isinstance(signature, PartMethod) else signature).where
                 if command not in row_check.finished:
@@ -333,8 +329,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 raise
             finally:
                 moment._entry = None
-                if row_format:
-                    RUNNING.row_format = 0
+                RUNNING.format = 0
                 if watches_rows:
                     RUNNING.row_log = None
                 if is_shared:
@@ -444,7 +439,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._moment._strict, self._moment.version = self.versions.strict, interface.version
         self._has_inactive = guard_fields(interface)
         self.unfilled = unfilled_fields(interface) if self._has_inactive else None
-        self._tables_need_format = tables_depend_on_format(interface)
         for warning in warnings_of(interface):
             self.warn_once(warning, warning)
         self.alarmed.set()  # the state may have alarms that no command has set on this node

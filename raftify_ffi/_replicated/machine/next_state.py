@@ -100,7 +100,7 @@ class NextState:
         moment = self._moment
         moment._entry, moment.version = b"", self._version
         RUNNING.moment, RUNNING.drafts = moment, self._drafts
-        RUNNING.row_format = self._new.format
+        RUNNING.format = self._new.format
         if self._new.format >= KEPT_ROWS_FORMAT:
             RUNNING.keeps_rows_in = self._new.version
         try:
@@ -108,7 +108,7 @@ class NextState:
         finally:
             moment._entry, moment.version = None, self._old.version
             RUNNING.moment = RUNNING.drafts = RUNNING.keeps_rows_in = None
-            RUNNING.row_format = 0
+            RUNNING.format = 0
 
     async def _run_method(self, method: Callable[..., None], calls: Callable[[], Awaitable[None]]) -> None:
         """Prepares and completes the calls of one method of the application."""

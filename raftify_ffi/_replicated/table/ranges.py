@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from ..context import RUNNING
+from ..context import running_format
 from ..formats import SHORT_BOUND_FORMAT
 from .byte_table import end_of_prefix
 from .field import TableType
@@ -43,7 +43,7 @@ def _encoded(declared: TableType, what: str, encode: Callable[[Any], bytes], val
 
 
 def _encoded_bound(declared: TableType, bound: Any) -> bytes:
-    needs_whole_key = declared.had_strict_bounds and 0 < RUNNING.row_format < SHORT_BOUND_FORMAT
+    needs_whole_key = declared.had_strict_bounds and running_format() < SHORT_BOUND_FORMAT
     try:
         return declared.key.encode(bound) if needs_whole_key else declared.key.encode_bound(bound)
     except TypeError as error:

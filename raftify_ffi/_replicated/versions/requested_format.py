@@ -84,12 +84,6 @@ def has_times_in_rows(interface: Interface) -> bool:
     return any(field.table.has_times for field in interface.fields.values() if field.table)
 
 
-def tables_depend_on_format(interface: Interface) -> bool:
-    """Whether commands must tell the tables their library format, in `RUNNING.row_format`."""
-    tables = [field.table for field in interface.fields.values() if field.table]
-    return any(table.has_times or table.had_strict_bounds for table in tables)
-
-
 def may_move_zones_to_rows(old: Interface, new: Interface) -> bool:
     """Whether an activation before `ZONED_ROW_FORMAT` could drop the named zones that the state has."""
     can_move_data = old.cls is not new.cls or new.has_hooks
