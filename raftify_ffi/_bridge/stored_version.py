@@ -18,6 +18,8 @@ class StoredVersion(NamedTuple):
     #: Empty if the directory is new.
     hash: str = ""
     snapshot_index: int = 0
+    #: False until the node has received the first entry of its cluster.
+    has_cluster: bool = False
 
 
 def stored_version(store: Store, directory: str) -> StoredVersion:
@@ -32,24 +34,27 @@ def stored_version(store: Store, directory: str) -> StoredVersion:
     number = next((version for version, start in store.facts.hash_prefixes.items() if stored.startswith(start)), number)
     if int(stored, 16) == 0:
         number = 1  # a cluster records no hash until its version changes
-    return StoredVersion(number, stored, (report["snapshot"] or {}).get("index", 0))
+    has_cluster = report["identity"]["incarnation"] is not None
+    return StoredVersion(number, stored, (report["snapshot"] or {}).get("index", 0), has_cluster)
 
 
 def version_settings(store: Store, directory: str) -> dict[str, object]:
     """Returns the settings for versions and library formats. Blocks on disk I/O."""
     facts = store.facts
     is_ambiguous = any(len(hashes) > 1 for hashes in facts.possible_hashes.values())
-    needs_directory = is_ambiguous or facts.activation_formats or facts.obstacles or facts.mismatch_advice
+    has_conditional_formats = facts.activation_formats or facts.joining_format > 1
+    needs_directory = is_ambiguous or has_conditional_formats or facts.obstacles or facts.mismatch_advice
     stored = stored_version(store, directory) if needs_directory else StoredVersion()
     if facts.mismatch_advice and stored.hash and stored.number is None:
         raft_log.warning("this application does not have the cluster's active version; %s", facts.mismatch_advice)
     settings: dict[str, object] = {"activate_format": facts.activates_format}
 
     # A cluster cannot roll back past its format, so a node requests the oldest one that it needs.
-    pending = [facts.joining_format]
+    pending = []
     if stored.number is not None:
         pending = [format for version, format in facts.activation_formats.items() if version > stored.number]
-    if (requested := max([facts.requested_format or store.format, *pending])) < store.format:
+    joining = facts.joining_format if stored.number is None or not stored.has_cluster else 1
+    if (requested := max([facts.requested_format or store.format, joining, *pending])) < store.format:
         settings["requested_format"] = requested
 
     if facts.supported_versions:
@@ -58,7 +63,7 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
         is_automatic = facts.activates_versions and not is_blocked
         settings["versions"] = ",".join(_announced(facts, stored, *one) for one in facts.supported_versions)
         settings["activate_versions"] = is_automatic
-        if is_automatic and stored.number is not None and pending:
+        if is_automatic and pending:
             settings["activate_format"] = True  # otherwise the version could get ahead of its format
     return settings
 

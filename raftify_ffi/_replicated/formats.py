@@ -6,7 +6,8 @@ One class serves all formats, with the markers of `definition/format_markers.py`
 
 A store supports every format up to `NEWEST_FORMAT`, but requests only the newest one that changes it, because a cluster
 cannot roll back past its format. A class requests the newest format that any of these markers names, in itself or in
-one of its parts, or that it needs in order to activate a version (`versions/requested_format.py`).
+one of its parts, or that it needs in order to activate a version. An optional format comes only with a new cluster, or with
+a class's next version (`versions/requested_format.py`).
 
 The hash of a class version always describes format 1, so members on different releases agree on it.
 """
@@ -65,19 +66,19 @@ KEPT_ROWS_FORMAT: Final = 7
 ASSIGNED_TABLE_FORMAT: Final = 7
 #: A command accepts a dataclass that has both slots and a `__dict__`. Only classes with such an argument request this.
 MIXED_SLOTS_FORMAT: Final = 8
-#: Every leader makes sure that it can decode a call, so a node that cannot do so stops instead of rejecting it. Only
-#: classes with a command that takes a collection of models request this.
+#: Every leader makes sure that it can decode a call, so a node that cannot do so stops instead of rejecting it. This
+#: is optional, for classes with a command that takes a collection of models.
 PRICED_MODELS_FORMAT: Final = 9
-#: The rows of a table keep named time zones. Only classes whose rows can hold a `datetime` or a `time` request this.
+#: The rows of a table keep named time zones. This is optional, for classes whose rows can hold a `datetime` or a `time`.
 ZONED_ROW_FORMAT: Final = 9
 #: A model in the state may hold a default outside its field's type, or lack its type arguments (`codec/exact_models.py`).
 #: Only classes with such a model outside their tables request this.
 EXACT_MODEL_FORMAT: Final = 9
 #: A model's pattern for which `re` may need exponential time is matched in linear time, or else not checked
-#: (`codec/patterns.py`). Only classes with such an argument request this.
+#: (`codec/patterns.py`). This is optional, for classes with such an argument.
 LINEAR_PATTERN_FORMAT: Final = 9
-#: A command may scan a table with a shorter tuple as a bound. Only classes with a table whose key is a tuple of
-#: `str`, `bytes` and `int` request this.
+#: A command may scan a table with a shorter tuple as a bound. This is optional, for classes with a table whose key is a
+#: tuple of `str`, `bytes` and `int`.
 SHORT_BOUND_FORMAT: Final = 9
 #: A class may be a datastore. Only such classes request this, and the head of their state names at least this format.
 DATASTORE_FORMAT: Final = 9
@@ -88,7 +89,7 @@ DATASTORE_FORMAT: Final = 9
 ALARM_DURATION_FORMAT: Final = 2
 #: Such a string is invalid if a number in it has no clear unit, as in "1h 30".
 STRICT_DURATION_FORMAT: Final = 3
-#: An alarm rejects nan instead of firing immediately. Only classes with their own `on_alarm` request this.
+#: An alarm rejects nan instead of firing immediately. This is optional, for classes with their own `on_alarm`.
 NAN_ALARM_FORMAT: Final = 9
 #: A new leader reports the time immediately.
 EARLY_TIME_REPORT_FORMAT: Final = 2

@@ -33,7 +33,7 @@ class Alone:
         self.finder = MistakeFinder() if self.machine is None else MistakeFinder.without_node(self.machine)
         self._requested_format = self.store.facts.requested_format or self.store.format
         #: The active library format. It starts as that of a new cluster.
-        self.format = self._requested_format
+        self.format = max(self._requested_format, self.store.facts.joining_format)
         self._version = 1 if self.machine is None else self.machine.interface.version
 
     async def apply(self, command: bytes, applied: Applied) -> bytes:

@@ -12,7 +12,8 @@ from .field import TableType
 
 _SHORT_BOUND_ADVICE: Final = (
     f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound; "
-    "upgrade raftify_ffi on every member, or pass a whole key or prefix="
+    "pass a whole key or prefix=, or upgrade raftify_ffi on every member and then deploy a new version of the class, "
+    "such as one that marks this command with changed="
 )
 
 

@@ -1,4 +1,8 @@
-"""Derives the library format that a class requests from its markers (`format_markers.py`)."""
+"""Derives the library format that a class requests from its markers (`format_markers.py`).
+
+A cluster cannot roll back past its format. So a class always requests only what it needs (`requested_format`). What merely
+may improve it (`optional_format`) comes with a new cluster, or with the next version, as does any code that can rely on it.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
+from ..codec.annotations import Kind
 from ..codec.exact_models import has_inexact_models
 from ..codec.records import mixes_slots_and_dict
 from ..codec.type_info import slow_patterns_in
@@ -44,34 +49,36 @@ def requested_format(cls: type[Any]) -> int:
         marked.add(EXTRA_TYPES_UPGRADE_FORMAT)
     if any(needs_carry_over(old, new) for old, new in pairwise(versions)):
         marked.add(CARRY_OVER_FORMAT)
-    if any(map(has_times_in_rows, versions)):
-        marked.add(ZONED_ROW_FORMAT)
     return max({CLASS_FORMAT, *marked} - {NO_FORMAT})
 
 
+def optional_format(cls: type[Any]) -> int:
+    """Returns the newest library format from which the class may gain, although it works without it, or 1."""
+    classes = {interface.cls for interface in versions_of(cls).values()}
+    return max((format for one in classes for format in _optional_formats(one, layout_of(one))), default=1)
+
+
 def activation_formats(cls: type[Any]) -> dict[int, int]:
-    """Maps each version whose activation may need a newer library format to that format."""
+    """Maps each version whose activation may need or bring a newer library format to that format."""
     versions = [interface for _, interface in sorted(versions_of(cls).items())]
-    formats = {}
-    for old, new in pairwise(versions):
-        only_carries_over = old.cls is not new.cls and not has_upgrade(new.cls)
-        may_convert_tables = old.cls is not new.cls and _table_types(old) != _table_types(new)
-        is_atomic_migration = old.cls is not new.cls and new.is_atomic  # older formats cannot undo `upgrade`
-        if may_move_zones_to_rows(old, new):
-            formats[new.version] = ZONED_ROW_FORMAT
-        elif (old.cls is not new.cls or new.has_hooks) and EXACT_MODEL_FORMAT in _marked_formats(new.cls, new.layout):
-            formats[new.version] = EXACT_MODEL_FORMAT
-        elif (
-            new.has_hooks
-            or only_carries_over
-            or may_convert_tables
-            or is_atomic_migration
-            or may_use_carry_over(old, new)
-        ):
-            formats[new.version] = TOUCHED_FIELDS_FORMAT
-        elif warnings_of(new) or _may_build_zones(old, new):
-            formats[new.version] = EXTRA_TYPES_UPGRADE_FORMAT
-    return formats
+    optional = optional_format(cls)
+    formats = {new.version: max(_format_to_activate(old, new), optional) for old, new in pairwise(versions)}
+    return {version: format for version, format in formats.items() if format > 1}
+
+
+def _format_to_activate(old: Interface, new: Interface) -> int:
+    is_migration = old.cls is not new.cls
+    if (is_migration or new.has_hooks) and EXACT_MODEL_FORMAT in _marked_formats(new.cls, new.layout):
+        return EXACT_MODEL_FORMAT
+
+    only_carries_over = is_migration and not has_upgrade(new.cls)
+    may_convert_tables = is_migration and _table_types(old) != _table_types(new)
+    is_atomic_migration = is_migration and new.is_atomic  # older formats cannot undo `upgrade`
+    if new.has_hooks or only_carries_over or may_convert_tables or is_atomic_migration or may_use_carry_over(old, new):
+        return TOUCHED_FIELDS_FORMAT
+    if warnings_of(new) or _may_build_zones(old, new):
+        return EXTRA_TYPES_UPGRADE_FORMAT
+    return 1
 
 
 def activation_obstacles(cls: type[Any]) -> dict[int, str]:
@@ -80,14 +87,14 @@ def activation_obstacles(cls: type[Any]) -> dict[int, str]:
     return {new.version: text for old, new in pairwise(versions) if (text := next(obstacles(old, new), ""))}
 
 
-def has_times_in_rows(interface: Interface) -> bool:
+def _has_times_in_rows(interface: Interface) -> bool:
     return any(field.table.has_times for field in interface.fields.values() if field.table)
 
 
 def may_move_zones_to_rows(old: Interface, new: Interface) -> bool:
     """Whether an activation before `ZONED_ROW_FORMAT` could drop the named zones that the state has."""
     can_move_data = old.cls is not new.cls or new.has_hooks
-    return can_move_data and bool(_plain_fields_with_times(old)) and has_times_in_rows(new)
+    return can_move_data and bool(_plain_fields_with_times(old)) and _has_times_in_rows(new)
 
 
 def replaces_field_with_times(old: Interface, new: Interface) -> bool:
@@ -121,20 +128,31 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
         yield from (formats.start, formats.stop)
     if any(issubclass(table.cls, Table) and table.has_objects for table in layout.tables.values()):
         yield INACTIVE_ROW_FIELD_FORMAT
-    if any(issubclass(table.cls, Table) and table.had_strict_bounds for table in layout.tables.values()):
-        yield SHORT_BOUND_FORMAT
     if any(has_inexact_models(kind) for name, kind in layout.fields.items() if name not in layout.tables):
         yield EXACT_MODEL_FORMAT
-    arguments = [kind for command in layout.commands.values() for kind in command.kinds.values()]
-    if any(mixes_slots_and_dict(record) for kind in arguments for _, record in kind.classes):
+    if any(mixes_slots_and_dict(record) for kind in _arguments_of(layout) for _, record in kind.classes):
         yield MIXED_SLOTS_FORMAT
-    if any(command.repeats_models for command in layout.commands.values()):
-        yield PRICED_MODELS_FORMAT
-    if _handles_own_alarms(cls):
-        yield NAN_ALARM_FORMAT
-    if any(slow_patterns_in(kind.info) for kind in arguments if kind.models):
-        yield LINEAR_PATTERN_FORMAT
     for part in layout.parts.values():
         if part.key is not None and part.layout.class_defaults(part.cls):
             yield CLASS_DEFAULT_FORMAT
         yield from _marked_formats(part.cls, part.layout)
+
+
+def _optional_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
+    tables = [table for table in layout.tables.values() if issubclass(table.cls, Table)]
+    if any(table.has_times for table in tables):
+        yield ZONED_ROW_FORMAT
+    if any(table.had_strict_bounds for table in tables):
+        yield SHORT_BOUND_FORMAT
+    if any(command.repeats_models for command in layout.commands.values()):
+        yield PRICED_MODELS_FORMAT
+    if any(slow_patterns_in(kind.info) for kind in _arguments_of(layout) if kind.models):
+        yield LINEAR_PATTERN_FORMAT
+    if _handles_own_alarms(cls):
+        yield NAN_ALARM_FORMAT
+    for part in layout.parts.values():
+        yield from _optional_formats(part.cls, part.layout)
+
+
+def _arguments_of(layout: Layout) -> list[Kind]:
+    return [kind for command in layout.commands.values() for kind in command.kinds.values()]

@@ -1,4 +1,4 @@
-"""The classes that library format 9 changes replay the logs of release 0.8.0 unchanged, and then move to that format."""
+"""The classes that library format 9 changes replay the logs of release 0.8.0 unchanged, and can then move to that format."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from support.compat.format_8_classes import ARCHIVE, PEERS, PORTS
 from support.compat.released import load, restore
 from support.harness import QUICK_ELECTIONS, free_addrs, nodes_at
 from support.polling import TIMEOUT, until
-from support.programs.format_8_node import CALLS, Archive, Calendar, Desk, Members, OldCalendar, outcomes
+from support.programs.format_8_node import CALLS, NEXT_RELEASES, Archive, Calendar, Desk, Members, OldCalendar, outcomes
 
 #: What the calls add to the state in format 9.
 ADDED = {
@@ -30,15 +30,23 @@ def running(cls, log_dir, peers):
     return nodes_at(log_dir, peers, lambda _: cls(), raft_config=QUICK_ELECTIONS, changed_code="refuse")
 
 
-async def continue_in_format_9(raft, cls, recorded):
-    """Returns the state after further calls."""
-    assert await raft.call(cls.everything) == recorded["state"]
-    await until(lambda: raft.status.format.active == 9)
-    await raft.snapshot()
+async def continue_in_format_9(cls, log_dir, peers, recorded):
+    """Returns the state after further calls, and backs it up beside `log_dir`."""
+    if cls in NEXT_RELEASES:
+        async with running(cls, log_dir, peers) as (raft,):
+            assert await raft.call(cls.everything) == recorded["state"]
+            await raft.verify(timeout=TIMEOUT)
+            assert raft.status.format.active == recorded["format"]
 
-    await outcomes(raft.addr, cls)
-    state = await raft.call(cls.everything)
-    assert sorted(state) == sorted(recorded["state"] + ADDED[cls])
+    async with running(NEXT_RELEASES.get(cls, cls), log_dir, peers) as (raft,):
+        assert await raft.call(cls.everything) == recorded["state"]
+        await until(lambda: raft.status.format.active == 9)
+        await raft.snapshot()
+
+        await outcomes(raft.addr, cls)
+        state = await raft.call(cls.everything)
+        assert sorted(state) == sorted(recorded["state"] + ADDED[cls])
+        await raft.backup(log_dir.parent / "later.snapshot")
     return state
 
 
@@ -51,9 +59,7 @@ async def test_a_log_replays_to_its_state_and_continues_in_format_9(cls, tmp_pat
     assert not list(directory.glob("logs/*/snapshots/*"))
 
     with directories.addresses(ports=PORTS):
-        async with running(cls, directory / "logs", PEERS) as (raft,):
-            state = await continue_in_format_9(raft, cls, recorded)
-            await raft.backup(directory / "later.snapshot")
+        state = await continue_in_format_9(cls, directory / "logs", PEERS, recorded)
 
     peers = await asyncio.to_thread(restore, directory / "later.snapshot", directory / "restored", [1])
     async with running(cls, directory / "restored", peers) as (raft,):
@@ -65,8 +71,7 @@ async def test_a_backup_restores_and_continues_in_format_9(cls, tmp_path):
     directory = directories.unpack(ARCHIVE, cls.__name__, tmp_path)
     peers = await asyncio.to_thread(restore, directory / "backup.snapshot", directory / "restored", [1])
 
-    async with running(cls, directory / "restored", peers) as (raft,):
-        await continue_in_format_9(raft, cls, load(directory / "expected.json"))
+    await continue_in_format_9(cls, directory / "restored", peers, load(directory / "expected.json"))
 
 
 @each_class

@@ -10,7 +10,16 @@ from support.compat.older_releases import older_environment
 from support.harness import Launch, ProcessCluster
 from support.locations import PROGRAMS
 from support.polling import TIMEOUT, eventually
-from support.programs.format_8_node import Calendar, Desk, Diary, Members, OldCalendar, OldDiary, outcomes
+from support.programs.format_8_node import (
+    NEXT_RELEASES,
+    Calendar,
+    Desk,
+    Diary,
+    Members,
+    OldCalendar,
+    OldDiary,
+    outcomes,
+)
 from support.running.child_environment import environment
 from support.running.processes import run_command
 
@@ -50,7 +59,7 @@ def rejections(found):
 
 @pytest.mark.prints_traceback("a command raised TypeError")
 @pytest.mark.parametrize("cls", [Calendar, Desk, Members])
-def test_outcomes_change_only_once_every_member_is_upgraded(cls, tmp_path):
+def test_outcomes_change_only_once_every_member_requests_format_9(cls, tmp_path):
     with ProcessCluster(tmp_path, program(cls, is_upgraded=False)) as cluster:
         first = rejections(outcomes_on(cluster[1], cls))
 
@@ -66,6 +75,13 @@ def test_outcomes_change_only_once_every_member_is_upgraded(cls, tmp_path):
 
         for node in (cluster[1], cluster[3]):
             node.restart(program(cls, is_upgraded=True), graceful=True)
+        if cls in NEXT_RELEASES:
+            assert rejections(outcomes_on(cluster[1], cls)) == first
+            cluster[2].restart(program(cls, is_upgraded=False), graceful=True)
+            assert_equal_states(cluster, cls)
+            for node in cluster.nodes:
+                node.restart(program(NEXT_RELEASES[cls], is_upgraded=True), graceful=True)
+
         eventually("format 9 is active", lambda: cluster[1].status().format.active == 9)
         assert len(rejections(outcomes_on(cluster[1], cls))) < len(first)
         assert_equal_states(cluster, cls)

@@ -8,7 +8,7 @@ import pytest
 
 from raftify_ffi import Replicated, Timed, command, kit
 from raftify_ffi._replicated.formats import NAN_ALARM_FORMAT
-from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi._replicated.versions.requested_format import optional_format
 from support.kit.clock import later
 from support.replicated.replica import Replica
 
@@ -73,9 +73,9 @@ async def test_a_negative_delay_is_due_and_an_infinite_one_never_is(
     assert replica.state.alarms.ringing() == ("bell" if is_due else None)
 
 
-def test_only_a_class_that_handles_its_own_alarms_requests_the_format() -> None:
+def test_only_a_class_that_handles_its_own_alarms_gains_from_the_format() -> None:
     class Extended(kit.SharedState):
         pass
 
-    assert requested_format(Bell) == requested_format(Tower) == NAN_ALARM_FORMAT
-    assert requested_format(Extended) == requested_format(kit.SharedState) < NAN_ALARM_FORMAT
+    assert optional_format(Bell) == optional_format(Tower) == NAN_ALARM_FORMAT
+    assert optional_format(Extended) == optional_format(kit.SharedState) == 1

@@ -16,7 +16,7 @@ from raftify_ffi._replicated.codec.slow_patterns import is_slow
 from raftify_ffi._replicated.codec.type_text import type_of
 from raftify_ffi._replicated.definition.description import MethodDescription, ParameterDescription
 from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi._replicated.versions.requested_format import optional_format
 from raftify_ffi.cli._calls import values_of
 from raftify_ffi.cli._exit import InvalidUsage
 from support.replicated.replica import Replica, holder_of
@@ -154,17 +154,17 @@ def test_a_slow_pattern_with_rare_syntax_is_checked_only_up_to_format_8():
         (r"^(?:a{1,3}){1,40}$", 9),
         (r"^a*a*a*a*a*a*b", 9),
         ("^" + "a?" * 30 + "a" * 30, 9),
-        (r"^[a-z0-9_]{3,32}$", 2),
-        (r"^[^@]+@[^@]+\.[^@]+$", 2),
-        (r"^\+?\d{1,3}[- ]?\d{3}[- ]?\d{4}$", 2),
-        (r"^(\d{1,3}\.){3}\d{1,3}$", 2),
-        (r"^(red|green|blue)(ab)+$", 2),
-        (r"^[(+]+[)*]+\(a\+\)+$", 2),
-        (re.compile(r"^(?=.*\d)([a-z\d]+-?)+$"), 2),
+        (r"^[a-z0-9_]{3,32}$", 1),
+        (r"^[^@]+@[^@]+\.[^@]+$", 1),
+        (r"^\+?\d{1,3}[- ]?\d{3}[- ]?\d{4}$", 1),
+        (r"^(\d{1,3}\.){3}\d{1,3}$", 1),
+        (r"^(red|green|blue)(ab)+$", 1),
+        (r"^[(+]+[)*]+\(a\+\)+$", 1),
+        (re.compile(r"^(?=.*\d)([a-z\d]+-?)+$"), 1),
     ],
 )
-def test_only_a_class_with_a_slow_pattern_requests_format_9(pattern, format):
-    assert requested_format(holder_of(model_with(pattern))) == format
+def test_only_a_class_with_a_slow_pattern_gains_from_format_9(pattern, format):
+    assert optional_format(holder_of(model_with(pattern))) == format
 
 
 @pytest.mark.parametrize("seed", range(2))

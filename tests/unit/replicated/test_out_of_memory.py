@@ -18,7 +18,7 @@ from raftify_ffi import Replicated, Table, command
 from raftify_ffi._apply.faults import DOUBTFUL, FAULT, OUTCOME, Kind, classify
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._replicated.formats import CLASS_FORMAT, PRICED_MODELS_FORMAT
-from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi._replicated.versions.requested_format import optional_format
 from support.replicated.large_commands import MIB, call, machine_of, outcomes
 from support.replicated.replica import Replica, holder_of
 
@@ -128,9 +128,9 @@ def test_an_older_format_stops_a_node_only_for_a_call_that_it_would_not_have_log
     assert kind_of_failure(replica, call("Files", "put", data=bytes(TOO_MANY_BYTES))) is kind
 
 
-def test_only_a_class_that_takes_many_models_requests_that_format() -> None:
-    assert requested_format(Files) == PRICED_MODELS_FORMAT
-    assert requested_format(holder_of(Page)) == requested_format(holder_of(list[Padding])) == CLASS_FORMAT
+def test_only_a_class_that_takes_many_models_gains_from_that_format() -> None:
+    assert optional_format(Files) == PRICED_MODELS_FORMAT
+    assert optional_format(holder_of(Page)) == optional_format(holder_of(list[Padding])) == 1
 
 
 def test_the_body_of_a_command_rejects_it() -> None:

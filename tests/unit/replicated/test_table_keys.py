@@ -18,7 +18,7 @@ from raftify_ffi._replicated.formats import CLASS_FORMAT, NEWEST_FORMAT, SHORT_B
 from raftify_ffi._replicated.snapshot.rows import head_of
 from raftify_ffi._replicated.table import byte_table
 from raftify_ffi._replicated.table.keys import key_codec, key_codec_for_text
-from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi._replicated.versions.requested_format import optional_format
 from support.replicated.datastores import Pair
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica
@@ -323,7 +323,7 @@ def test_a_shorter_tuple_keeps_failing_a_command_in_older_formats(cls: Any) -> N
     with pytest.raises(TypeError) as raised:
         replica.call(cls.bill_from, "b")
     assert str(raised.value) == "invalid key for Orders.totals: expected a tuple of 2 items, got 1 items"
-    assert "upgrade raftify_ffi on every member" in str(raised.value.__cause__)
+    assert "deploy a new version of the class" in str(raised.value.__cause__)
 
     replica.format = SHORT_BOUND_FORMAT
     assert replica.call(cls.bill_from, "b") == 7
@@ -334,9 +334,9 @@ def test_a_shorter_tuple_needs_no_format_where_no_log_has_the_error() -> None:
     assert replica.call(Orders.bill_days_from, "b") == replica.state.total_from("b") == 7
 
 
-def test_only_a_class_whose_bounds_could_have_failed_requests_the_format() -> None:
-    assert [requested_format(cls) for cls in (Orders, Shops)] == [SHORT_BOUND_FORMAT] * 2
-    assert [requested_format(class_with(key)) for key in (int, tuple[str, date])] == [CLASS_FORMAT] * 2
+def test_only_a_class_whose_bounds_could_have_failed_gains_from_the_format() -> None:
+    assert [optional_format(cls) for cls in (Orders, Shops)] == [SHORT_BOUND_FORMAT] * 2
+    assert [optional_format(class_with(key)) for key in (int, tuple[str, date])] == [1, 1]
 
 
 # ---- releases --------------------------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from pydantic import BaseModel
 from raftify_ffi import Replicated, Since, Table, command, on_activation
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.codec import zones
-from raftify_ffi._replicated.versions.requested_format import activation_formats, requested_format
+from raftify_ffi._replicated.versions.requested_format import activation_formats, optional_format
 from support.replicated.replica import Replica
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -343,8 +343,8 @@ async def test_a_migration_to_a_table_keeps_zones_in_the_format_that_it_requests
     assert activation_formats(new) == {2: 9}
 
 
-def test_only_a_class_with_times_in_a_table_requests_format_9():
+def test_only_a_class_with_times_in_a_table_gains_from_format_9():
     class WithPart(Replicated):
         parts: dict[str, shelf(time, None)]
 
-    assert [requested_format(cls) for cls in (CarriedOver, WithPart, InDict, shelf(Decimal, None))] == [9, 9, 2, 2]
+    assert [optional_format(cls) for cls in (CarriedOver, WithPart, InDict, shelf(Decimal, None))] == [9, 9, 1, 1]
