@@ -64,7 +64,25 @@ def decoder(annotation: Any, info: seen.Type | None = None, *, strict: bool = Tr
         return msgpack.Decoder(with_json(annotation), strict=strict).decode
 
     stand_in, build = _Planner(is_call).plan(info)
-    decode_stand_in = msgpack.Decoder(stand_in, strict=strict).decode
+    return _with_build(msgpack.Decoder(stand_in, strict=strict).decode, build)
+
+
+def converter(annotation: Any, info: seen.Type) -> Decode:
+    """Like `decoder`, for data that has been decoded without its type."""
+    if not needs_stand_ins(info):
+        return _converter_to(with_json(annotation))
+
+    stand_in, build = _Planner(is_call=False).plan(info)
+    return _with_build(_converter_to(stand_in), build)
+
+
+def _converter_to(annotation: Any) -> Decode:
+    # `msgspec.convert` analyses any type but a Struct again in each call.
+    holder: Any = msgspec.defstruct("Holder", [("value", annotation)], array_like=True)
+    return lambda plain: msgspec.convert((plain,), holder).value
+
+
+def _with_build(decode_stand_in: Decode, build: _Build | None) -> Decode:
     assert build is not None
 
     def decode(data: Any) -> Any:

@@ -62,7 +62,8 @@ class ExactModels:
         return Codec(self._kind._replace(hidden=()))
 
     def applies_to(self, value: Any) -> bool:
-        if not self.is_needed or self._codec.lossless.accepts(value):
+        """Whether the value has a model that needs marks. It is slow, so first rule out a lossless value."""
+        if not self.is_needed:
             return False
         return any(is_model_class(cls) and any(map(self.marks_of, found)) for cls, found in contents(value))
 

@@ -15,6 +15,7 @@ from ..context import RUNNING
 from ..formats import ZONED_ROW_FORMAT
 from .additions import fill
 from .annotations import Kind
+from .coders import Decode, converter, decoder
 from .compare import loss
 from .result_encoder import ResultEncoder
 from .stored import StoredDecoder
@@ -40,14 +41,16 @@ class RowEncoder(ResultEncoder):
             return super()._convert_exactly(value, is_strict, may_have_sets)
 
         found = list(contents(value, self._kind.models))  # one walk finds both zones and sets
+        has_sets = any(kind in SETS for kind, _ in found)
         if has_named_zones(found):
             # The ordinary encoding reports an invalid value.
             with suppress(TypeError, ValueError, msgspec.MsgspecError):
-                return self._convert_with_zones(value)
-        return super()._convert_exactly(value, is_strict, any(kind in SETS for kind, _ in found))
+                return self._convert_with_zones(value, has_sets)
+        return super()._convert_exactly(value, is_strict, has_sets)
 
-    def _convert_with_zones(self, value: Any) -> bytes:
-        self._reject_undeclared_sets(value)
+    def _convert_with_zones(self, value: Any, has_sets: bool) -> bytes:
+        if has_sets:
+            self._reject_undeclared_sets(value)
         self._codec.round_trip(value, keep_ints=False)  # only this decoder checks constraints
 
         decoded = self._zoned.convert(decode_with_zones(encode_with_zones(value, self._kind)))
@@ -68,11 +71,16 @@ class _ZonedDecoder:
         self._kind = kind
 
     def convert(self, plain: Any) -> Any:
-        if not (self._kind.hooks or self._kind.models):
-            with suppress(msgspec.ValidationError):  # an int beyond 64 bits is stored as text
-                return msgspec.convert(plain, self._kind.annotation)
+        if self._kind.hooks:
+            return self.stored.convert(plain)
+        try:
+            return self._convert_strictly(plain)
+        except msgspec.ValidationError:
+            return self.stored.convert(plain)  # an int beyond 64 bits is stored as text
 
-        return self.stored.convert(plain)
+    @cached_property
+    def _convert_strictly(self) -> Decode:
+        return converter(self._kind.annotation, self._kind.info)
 
     @cached_property
     def stored(self) -> StoredDecoder:
@@ -88,15 +96,16 @@ def row_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
 
     zoned = _ZonedDecoder(kind)
     defaults = [one.default for one in kind.hidden]
+    # A zone fails every typed decoder, so postpone the lenient one that `read` would try for large ints.
+    needs_only_types = not (kind.hooks or kind.named_tuples or kind.hidden)
+    read_first = decoder(kind.annotation, kind.info) if needs_only_types else read
 
     def decode(data: bytes) -> Any:
         try:
-            return read(data)
+            return read_first(data)
         except msgspec.ValidationError:
-            plain = _decode_untyped(where, fill(data, defaults))
-            if plain is None:
-                raise
-        return zoned.convert(plain)
+            plain = _decode_untyped(where, fill(data, defaults) if defaults else data)
+        return read(data) if plain is None else zoned.convert(plain)
 
     return decode
 

@@ -167,7 +167,10 @@ def _from_extension(code: int, data: memoryview) -> datetime | time:
         raise ValueError(f"unknown MessagePack extension {code}")
     stored = _decode_extension(data)
     value: datetime | time = _CLASSES[code].fromisoformat(stored.local)
-    return value.replace(tzinfo=None if stored.zone is None else _zone(stored.zone), fold=stored.fold)
+    zone = None if stored.zone is None else _zone(stored.zone)
+    if isinstance(value, datetime) and not stored.fold:
+        return datetime.combine(value, value.time(), zone)  # several times faster than `replace`
+    return value.replace(tzinfo=zone, fold=stored.fold)
 
 
 @lru_cache(maxsize=4096)  # zoneinfo and dateutil keep only eight unused zones, and read the others from their files

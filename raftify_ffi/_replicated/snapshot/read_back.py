@@ -57,17 +57,15 @@ class ReadBack:
         """Encodes a field or a piece of one, and verifies it if `check` is set. Raises a `TypeError` that names the field."""
         codec, models = shape.codec, shape.exact_models
         try:
-            is_marked = self.keeps_models and models.applies_to(value)
-            if is_marked and not check:
-                return models.encode(value)
             if not check:
-                return self._encode_zones(codec, value) or codec.encode(value)
+                return self._encode_unchecked(shape, value)
 
             data = codec.encode_lossless(value)
             if data is not None:
                 self._check_version(codec, data)
                 return data
 
+            is_marked = self.keeps_models and models.applies_to(value)
             if is_marked:
                 data, restored = models.round_trip(value)
                 self._check_version(codec, data)
@@ -85,6 +83,13 @@ class ReadBack:
             raise self._invalid(field, error) from None
         self._report(field, changed, fails)
         return data
+
+    def _encode_unchecked(self, shape: Shape, value: Any) -> bytes:
+        codec, models = shape.codec, shape.exact_models
+        may_have_marks = self.keeps_models and models.is_needed and not codec.lossless.accepts(value)
+        if may_have_marks and models.applies_to(value):
+            return models.encode(value)
+        return self._encode_zones(codec, value) or codec.encode(value)
 
     def _encode_zones(self, codec: Codec, value: Any) -> bytes | None:
         """Only the strict mode keeps time zones. In the others, older releases must be able to read the result."""
