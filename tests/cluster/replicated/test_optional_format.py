@@ -1,5 +1,6 @@
 """A class that works without library format 9 gets it with a new cluster or a new version, and otherwise can roll back."""
 
+import asyncio
 import math
 from datetime import datetime
 from zoneinfo import ZoneInfo
@@ -7,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import BaseModel, Field
 
-from raftify_ffi import ApplyError, Raft, Table, Timed, command
+from raftify_ffi import ApplyError, Raft, Table, Timed, cli_main, command
 from raftify_ffi._replicated.machine import machine
 from support.harness import QUICK_ELECTIONS, free_addrs, nodes_at, quick_config
 from support.polling import TIMEOUT, until
@@ -76,6 +77,24 @@ async def test_an_existing_cluster_keeps_its_format(version, tmp_path):
             await raft.call(cls.zones_from, "a")
         await raft.verify(timeout=TIMEOUT)
         assert (raft.status.format.active, list(raft.status.format.waiting_for)) == (8, [])
+
+
+async def test_a_new_member_does_not_change_the_format(tmp_path, capsys):
+    cls = blog()
+    first, second = free_addrs(2)
+    await found_in_older_format(cls, tmp_path, {1: first})
+
+    async with running(cls, tmp_path, {1: first}) as (raft,):
+        joined = await Raft.join_cluster(second, cls(), quick_config(tmp_path / "joined"), seeds=[first])
+        try:
+            await raft.verify(timeout=TIMEOUT)
+            await asyncio.to_thread(asyncio.run, cli_main(["raftify_cli", "version", "show", "-o", "table", first]))
+        finally:
+            await joined.close()
+
+    shown = " ".join(capsys.readouterr().out.split())
+    assert "library format 8 is active" in shown
+    assert "waiting for node 1 (does not request it)" in shown
 
 
 @pytest.mark.parametrize("activate", ["auto", None])
