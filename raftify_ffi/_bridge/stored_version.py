@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from .._errors import StorageError
 from .._ffi.logs import raft_log
 from .._ffi.offline import inspect
 from .._model.store_interface import Store, StoreFacts
+
+_ENTRIES_PER_READ: Final = 1000
 
 
 class StoredVersion(NamedTuple):
@@ -61,11 +63,36 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
         active = stored.number or facts.supported_versions[-1][0] - 1
         is_blocked = any(version > active for version in facts.obstacles)
         is_automatic = facts.activates_versions and not is_blocked
-        settings["versions"] = ",".join(_announced(facts, stored, *one) for one in facts.supported_versions)
+        hashes = dict(facts.supported_versions)
+        if stored.number is not None and stored.number + 1 in facts.hash_prefixes and _is_activating_alone(directory):
+            hashes[stored.number + 1] = ""
+        settings["versions"] = ",".join(_announced(facts, stored, *one) for one in hashes.items())
         settings["activate_versions"] = is_automatic
         if is_automatic and pending:
             settings["activate_format"] = True  # otherwise the version could get ahead of its format
     return settings
+
+
+def _is_activating_alone(directory: str) -> bool:
+    """Whether the only member has stopped after it logged an activation, and before it recorded that as active.
+
+    A datastore's hash must not hold it back then, because no later start has the same `datetime.now()` as a default. The
+    types are still checked when it applies the entry. Blocks on disk I/O.
+    """
+    try:
+        report = inspect(directory, limit=0)
+        if len(report["membership"]["members"]) != 1:
+            return False
+
+        start = max(report["membership"]["index"], (report["snapshot"] or {}).get("index", 0)) + 1
+        while start is not None:
+            report = inspect(directory, start, _ENTRIES_PER_READ)
+            if any(entry["kind"] == "set_version" for entry in report["entries"]):
+                return True
+            start = report["next_index"]
+    except (OSError, StorageError):
+        pass  # the node reports what is wrong with the directory
+    return False
 
 
 def _announced(facts: StoreFacts, stored: StoredVersion, number: int, hash: str) -> str:
