@@ -22,6 +22,7 @@ from ..formats import EXACT_MODEL_FORMAT
 from ..table.changes import Changes, RowLimit
 from ..table.typed import Table
 from .layout import Layout
+from .traced_changes import TracedChanges
 
 T = TypeVar("T")
 
@@ -126,10 +127,11 @@ def run_unchecked(name: str, state: Any, call: Callable[[], T], *, is_migration:
     afterwards, and discards or restores the state after a failure.
     """
     outer = RUNNING.changes
-    RUNNING.changes = changes = Changes(f"{type(state).__name__}.{name}", state, {}, NO_LIMIT)
+    kind = TracedChanges if is_migration and state.__raftify_rules__.is_datastore else Changes
+    RUNNING.changes = changes = kind(f"{type(state).__name__}.{name}", state, {}, NO_LIMIT)
     changes.is_migration = is_migration
     try:
-        result = call()
+        result = changes.run(call) if isinstance(changes, TracedChanges) else call()
         changes.commit(attributes_of(state))
     finally:
         RUNNING.changes = outer

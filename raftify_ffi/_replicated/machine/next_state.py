@@ -10,6 +10,7 @@ from operator import itemgetter
 from typing import Any
 
 from ..._apply.faults import is_node_fault
+from ..._util.blame import blame_row, blamed_row
 from ..codec.records import is_only_data
 from ..codec.stepwise import Steps, converted_items
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
@@ -248,7 +249,7 @@ class NextState:
         for name, error in failures.items():
             if name not in vars(state):
                 reason = f"{name} cannot be carried over ({error}); set it in {new.cls.__name__}.upgrade"
-                raise stays_active(self._old, reason)
+                raise blame_row(blamed_row(error), stays_active(self._old, reason))
 
 
 def _given_to_constructors(old: Interface, new: Interface) -> Iterator[str]:

@@ -1,0 +1,36 @@
+"""The transaction of a datastore's `upgrade`, which tells at which row it has failed.
+
+The row becomes part of the activation's outcome. That of a deterministic class must stay as it is in earlier releases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from ..._util.blame import blame_row
+from ..table.changes import Changes
+from ..table.field import TableBackedMapping
+
+T = TypeVar("T")
+
+
+class TracedChanges(Changes):
+    _last_row: tuple[TableBackedMapping[Any, Any], bytes] | None = None
+
+    def read(self, table: TableBackedMapping[Any, Any], key: bytes, data: bytes) -> Any:
+        self._last_row = table, key
+        return super().read(table, key, data)
+
+    def write(self, table: TableBackedMapping[Any, Any], key: bytes, value: Any) -> None:
+        self._last_row = table, key
+        super().write(table, key, value)
+
+    def run(self, call: Callable[[], T]) -> T:
+        try:
+            return call()
+        except Exception as error:
+            if self._last_row is not None:
+                table, key = self._last_row
+                blame_row(table._type.where + table.label(key), error)
+            raise
