@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import functools
 import inspect
 from collections.abc import Collection
@@ -50,6 +49,8 @@ def _advice(class_name: str, name: str) -> str:
 
     if name in ("peers", "nodes", "members"):
         return "pass the initial members to Raft.build, or write Config(initial_peers=…)"
+
+    import difflib  # a client needs it only for this error
 
     owners = {known: owner for owner, names in _NAMES.items() for known in names}
     if alike := difflib.get_close_matches(name, owners, 1):
