@@ -196,7 +196,7 @@ pub(crate) fn check_members(local: &Local, peers: &PeerTable, number: u32) -> Re
             let (nodes, id) = (nodes(&others), local.id);
             why.push(format!(
                 "{nodes} and node {id} define version {number} of the state machine differently; run the \
-                 same application on all members"
+                 same application on all members (for a datastore, with the same defaults)"
             ));
         }
         if !away.is_empty() {
