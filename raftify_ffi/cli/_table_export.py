@@ -25,7 +25,11 @@ def export(source: str, names: Sequence[str], file: str, timeout: float, snapsho
         _check_new(file)
 
     # The directory is not used, but it makes SIGTERM and SIGHUP clean up as Ctrl-C does.
-    with temporary_directory(), _table_sources.consistent(source, timeout, snapshot_only, names) as stored:
+    with (
+        temporary_directory(),
+        _marking_failure(sys.stdout.buffer) if file == "-" else nullcontext(),
+        _table_sources.consistent(source, timeout, snapshot_only, names) as stored,
+    ):
         fields = [stored.field(name) for name in dict.fromkeys(names or stored.fields)]
         with _stdout() if file == "-" else _new_file(file) as output:
             rows = _write(stored.state, fields, output)
@@ -67,11 +71,20 @@ def _stdout() -> Iterator[IO[bytes]]:
         output.flush()
     except BrokenPipeError:
         raise
-    except BaseException as error:
+    except OSError as error:
+        raise CliError(f"{error.strerror}; the export is incomplete, so discard it and retry") from error
+
+
+@contextmanager
+def _marking_failure(output: IO[bytes]) -> Iterator[None]:
+    """It also covers a failure before the first row, which would otherwise look like the export of empty tables."""
+    try:
+        yield
+    except BrokenPipeError:
+        raise
+    except BaseException:
         if not output.isatty():
             _mark_incomplete(output)
-        if isinstance(error, OSError):
-            raise CliError(f"{error.strerror}; the export is incomplete, so discard it and retry") from error
         raise
 
 

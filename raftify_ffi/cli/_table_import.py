@@ -98,8 +98,6 @@ class _Plan:
             if self.last_line > self._skipped and (write := self._checked(text)):
                 self._add(write, spool)
 
-        if not self.last_line:
-            raise CliError(f"{self._name} is empty, so nothing was imported; check that its export has succeeded")
         if self.last_line < self._skipped:
             raise InvalidUsage(
                 f"--resume {self._skipped}: {self._name} ends at line {self.last_line}; pass the file whose import has failed"

@@ -200,7 +200,15 @@ async def test_a_failed_import_names_the_line_from_which_it_resumes(cli):
 async def test_the_output_of_a_failed_export_is_not_imported_with_success(cli):
     failed = await cli("export people")
 
-    assert "stdin is empty" in failure(await cli("import -", failed.stdout.encode()), ExitCode.FAILURE)
+    assert "nothing was imported" in failure(await cli("import -", failed.stdout.encode()), ExitCode.USAGE)
+
+
+async def test_the_export_of_an_empty_table_can_be_imported(cli):
+    exported = await cli("export scores")
+    imported = await cli("import -", exported.stdout.encode())
+
+    assert (exported.returncode, exported.stdout) == (0, "")
+    assert (imported.returncode, imported.stdout) == (0, "imported nothing\n")
 
 
 @pytest.mark.parametrize("line", ["delete users ann", "set signups 7"])
