@@ -23,6 +23,10 @@ class StoredVersion(NamedTuple):
     #: False until the node has received the first entry of its cluster.
     has_cluster: bool = False
 
+    def is_older_than(self, version: int) -> bool:
+        """False before there is a cluster, which starts with the newest version and needs no migration."""
+        return self.has_cluster and self.number is not None and self.number < version
+
 
 def stored_version(store: Store, directory: str) -> StoredVersion:
     """Blocks on disk I/O."""
@@ -64,8 +68,9 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
         is_blocked = any(version > active for version in facts.obstacles)
         is_automatic = facts.activates_versions and not is_blocked
         hashes = dict(facts.supported_versions)
-        if stored.number is not None and stored.number + 1 in facts.hash_prefixes and _is_activating_alone(directory):
-            hashes[stored.number + 1] = ""
+        migrations = [version for version in facts.hash_prefixes if stored.is_older_than(version)]
+        if migrations and _is_activating_alone(directory):
+            hashes |= dict.fromkeys(hashes.keys() & migrations, "")
         settings["versions"] = ",".join(_announced(facts, stored, *one) for one in hashes.items())
         settings["activate_versions"] = is_automatic
         if is_automatic and pending:
@@ -98,8 +103,7 @@ def _is_activating_alone(directory: str) -> bool:
 def _announced(facts: StoreFacts, stored: StoredVersion, number: int, hash: str) -> str:
     """An older version whose hash is uncertain is announced without one. The head of its state is still checked."""
     if number in facts.hash_prefixes:
-        is_pending = stored.number is not None and stored.number < number
-        hash = hash if is_pending else ""
+        hash = hash if stored.is_older_than(number) else ""
     elif len(possible := facts.possible_hashes.get(number, ())) > 1:
         is_older = number < max(facts.possible_hashes)
         is_mismatch = bool(stored.hash) and stored.number is None

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from raftify_ffi import ApplyError, InvalidArgument, MembershipError, RaftServiceClient, Refused
-from support.harness import LoopCluster, free_addrs, one_node
+from raftify_ffi import ApplyError, InvalidArgument, MembershipError, Raft, RaftServiceClient, Refused
+from support.harness import QUICK_ELECTIONS, LoopCluster, free_addrs, nodes_at, one_node, quick_config
 from support.polling import TIMEOUT
 from support.replicated.datastore_sources import HEADER, load
 from support.running.cli_runner import raftify_cli
@@ -135,6 +135,20 @@ async def test_members_with_different_defaults_do_not_migrate(tmp_path):
         assert await cluster.states_equal()
 
 
+async def test_members_with_different_defaults_found_a_cluster_after_a_restart(tmp_path):
+    def store(node_id):
+        return load(migration(fields=f"years: int\n    region: int = {node_id}")).Club()
+
+    peers = dict(enumerate(free_addrs(2), 1))
+    for node_id, addr in peers.items():
+        async with Raft.build(node_id, addr, store(node_id), quick_config(tmp_path), peers) as alone:
+            assert not alone.status.leader_id
+
+    async with nodes_at(tmp_path, peers, store, raft_config=QUICK_ELECTIONS) as (raft, _):
+        assert not await raft.call(type(raft.store).has, 1)
+        assert raft.status.versions.in_force == 2
+
+
 #: Its default is another one at each start. With CRASH, it is killed during the activation.
 PROGRAM = (
     HEADER
@@ -157,12 +171,17 @@ asyncio.run(main(*sys.argv[1:]))
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("attempt", range(5))
-async def test_a_single_node_finishes_its_migration_although_a_default_has_changed(tmp_path, attempt):
-    """The crash comes either before or after the node has recorded the version as active."""
+@pytest.mark.parametrize("attempt", range(3))
+@pytest.mark.parametrize("version", [1, 2])
+async def test_a_single_node_finishes_its_migration_although_a_default_has_changed(tmp_path, version, attempt):
+    """The crash comes either before or after the node has recorded the next version as active."""
     (addr,) = free_addrs(1)
-    await store_ages(tmp_path, "30", addr=addr)
-    (tmp_path / "club.py").write_text(PROGRAM)
+    first = load(FIRST.replace("(Datastore", f"(Datastore, version={version}"))
+    async with one_node(tmp_path, first.Club(), addr=addr) as raft:
+        await raft.call(first.Club.add, 0, first.Member("30"))
+
+    program = PROGRAM.replace("version=2", f"version={version + 1}").replace("version(2)", f"version({version + 1})")
+    (tmp_path / "club.py").write_text(program.replace("name='Club'", f"name='Club', version={version}"))
 
     def run(**variables):
         command = [sys.executable, tmp_path / "club.py", tmp_path, addr]

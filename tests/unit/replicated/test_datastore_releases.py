@@ -307,7 +307,7 @@ async def test_a_migration_is_not_replayed_with_other_types():
 def test_members_compare_their_types_only_before_the_activation():
     facts = new_machine(ShopV3()).facts
     hash = dict(facts.supported_versions)[3]
-    announced = [_announced(facts, StoredVersion(number), 3, hash) for number in (2, 3, None)]
+    announced = [_announced(facts, StoredVersion(number, has_cluster=True), 3, hash) for number in (2, 3, None)]
     assert announced == [f"3:{hash}", "3", "3"]
 
 
