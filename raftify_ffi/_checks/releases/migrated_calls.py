@@ -195,7 +195,10 @@ def _encodings_of(kind: Any) -> set[str]:
 
 def _is_silenced(method: Method[Any, Any, Any]) -> bool:
     function = inspect.unwrap(method.function)
-    tree = syntax_of(function) if inspect.isfunction(function) else None
+    try:
+        tree = syntax_of(function) if inspect.isfunction(function) else None
+    except RecursionError:  # its file is nested too deeply
+        return False
     if not isinstance(tree, ast.FunctionDef):
         return False
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import types
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from ..definition.description import part_queries_of, queries_of
@@ -33,7 +34,8 @@ class _FieldUses:
         classes = [cls for _, cls, _ in interface.owners()]
         for method in methods:
             for function in mentioned_functions(method, classes):
-                self._read(function)
+                with suppress(RecursionError):  # its file is nested too deeply
+                    self._read(function)
 
     def _read(self, function: types.FunctionType) -> None:
         tree = syntax_of(function)

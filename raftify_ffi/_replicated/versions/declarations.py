@@ -24,6 +24,13 @@ def declarations_of(interface: Interface) -> dict[str, str]:
     """Returns a text such as `rates: list[Rate]` for each place whose source is known. The keys are the places as messages
     name them: `Hotel.total`, `Hotel.book(guest)` and `Booking.rates`.
     """
+    try:
+        return _declarations_in_source(interface)
+    except RecursionError:  # a file is nested too deeply
+        return {}
+
+
+def _declarations_in_source(interface: Interface) -> dict[str, str]:
     packages = {base.__module__.partition(".")[0] for _, cls, _ in interface.owners() for base in cls.__mro__}
     signatures = interface.commands | interface.part_commands
     found = {}

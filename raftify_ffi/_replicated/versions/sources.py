@@ -29,6 +29,7 @@ class Source(typing.NamedTuple):
 
 
 def source_of(file: str, names: dict[str, Any]) -> Source | None:
+    """Raises `RecursionError` for a file that is nested too deeply. The stored hashes of its commands depend on that."""
     if IS_FROZEN and not os.path.isabs(file):  # the result would depend on the working directory
         return None
     linecache.checkcache(file)
