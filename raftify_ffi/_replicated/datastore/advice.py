@@ -135,3 +135,18 @@ def unconverted_text(interface: Interface) -> str:
         f"version {interface.version} of {interface.name} is not a datastore in this cluster, but "
         f"{interface.cls.__name__} is one. To convert it, {_migration_outline(interface, interface.version)}"
     )
+
+
+def other_outcome_text(name: str, own_version: int, logged_version: int) -> str:
+    """For a node whose migration has had another outcome than the leader's."""
+    if own_version > logged_version:
+        return (
+            f"the upgrade of {name} to version {own_version} failed when it was activated, but has succeeded on this node, "
+            "so the later changes do not fit its state. Start this node once with the release whose upgrade failed, or "
+            "replace it with `raftify_cli member replace`"
+        )
+    return (
+        f"the upgrade of {name} to version {logged_version} has succeeded on the leader, but failed on this node, so the "
+        "later changes do not fit its state. Fix the cause, which this node has logged, and restart it; if it stops "
+        "again, replace it with `raftify_cli member replace`"
+    )

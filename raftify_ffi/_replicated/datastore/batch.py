@@ -151,7 +151,7 @@ class BatchRun:
 
         changes, entry = self._run(signature.where, signature.run, arguments, before)
         entry.command, entry.schema = self._binding.command_names[signature.function], self._schema
-        data = encode_entry(entry)
+        data = self._encode(entry)
         if len(data) > self._max_entry_bytes:
             raise entry_too_large(signature.where, self._max_entry_bytes)
 
@@ -161,10 +161,14 @@ class BatchRun:
         self._keep(changes, entry, growth)
         return self._accept(data)
 
+    def _encode(self, entry: Entry) -> bytes:
+        entry.version = self._machine.interface.version
+        return encode_entry(entry)
+
     def _run_repair(self, call: bytes) -> Verdict:
         entry, growth = run_repair(call, self._machine.interface.name, self._binding, self._fields, self._undo_log)
         entry.schema = self._schema
-        data = encode_entry(entry)
+        data = self._encode(entry)
         if len(data) > self._max_entry_bytes:
             raise repair_too_large(self._max_entry_bytes)
 
@@ -260,7 +264,7 @@ class BatchRun:
                 continue
             before = self._undo_log.savepoint()
             changes, effects, rejection = self._handle_alarm(name, before)
-            size = len(encode_entry(effects)) + len(name.encode()) + _CANCEL_BYTES
+            size = len(self._encode(effects)) + len(name.encode()) + _CANCEL_BYTES
             if size > room and not is_first:
                 self._undo_log.roll_back(before)
                 break
@@ -282,7 +286,7 @@ class BatchRun:
 
         failure = min(failures, key=lambda one: one.is_postponed, default=None)  # a lost alarm matters more
         entry.result = msgpack.encode(failure)
-        return self._accept(encode_entry(entry))
+        return self._accept(self._encode(entry))
 
     def _due_alarms(self) -> list[str]:
         alarms = self._binding.contents.alarms
@@ -296,7 +300,7 @@ class BatchRun:
         where = f"{type(self._state).__name__}.{ALARM_HANDLER}"
         try:
             changes, effects = self._run(where, _call_handler, name, before)
-            if len(encode_entry(effects)) + len(name.encode()) > self._max_entry_bytes:
+            if len(self._encode(effects)) + len(name.encode()) > self._max_entry_bytes:
                 raise entry_too_large(where, self._max_entry_bytes)
         except BaseException as error:
             rejection = self._rejection(error)

@@ -70,6 +70,8 @@ class Entry(_Array):
     alarms: list[AlarmChange | PassTime]
     #: The whole encoded schema, if this entry extends it.
     schema: bytes | None = None
+    #: The version of the leader's state. The log does not say otherwise whether a migration has succeeded.
+    version: int = 0
 
 
 _encode: Final = msgpack.Encoder().encode

@@ -32,7 +32,7 @@ from ..machine.slices import Slices
 from ..snapshot.chunks import ROW
 from ..snapshot.rows import DATASTORE_KEY
 from ..versions.history import Versions
-from .advice import possible_rename_text
+from .advice import other_outcome_text, possible_rename_text
 from .batch import BatchRun, has_alarm_handler
 from .binding import ALARMS, Binding, fill_contents
 from .compatibility import Compatibility
@@ -201,6 +201,7 @@ class DatastoreMachine(Machine, Prepare):
         self._check_owner()
         self._raise_format(format)
         moment, size, contents = self._moment, self.size, binding.contents
+        version = self.interface.version
 
         def apply(data: bytes) -> bytes:
             moment.index, moment._term, time_us = next(positions)
@@ -211,12 +212,14 @@ class DatastoreMachine(Machine, Prepare):
             size.written += len(data)
             try:
                 entry = decode_entry(data)
+                if entry.version != version:
+                    raise LocalFault(other_outcome_text(self.interface.name, version, entry.version))
                 contents.apply(entry)
                 if entry.schema is not None:
-                    self._use_schema(binding, self.interface.version)
+                    self._use_schema(binding, version)
                 elif entry.fields:
                     binding.show_fields(entry.fields)
-            except MemoryError:
+            except (MemoryError, LocalFault):
                 raise
             except Exception as error:
                 raise LocalFault(f"cannot apply the changes that the leader has logged: {error!r}") from error

@@ -1,0 +1,76 @@
+"""A node that repeats a datastore's migration with another outcome stops, and stores nothing of it."""
+
+import shutil
+
+import pytest
+
+from raftify_ffi import ApplyError, MachineFailed, Raft
+from support.harness import free_addrs, one_node, quick_config
+from support.replicated.datastore_sources import load
+
+FIRST = """
+@dataclass
+class Member:
+    name: str
+
+class Club(Datastore):
+    members: Table[int, Member]
+
+    @command
+    def add(self, id: int, name: str) -> None:
+        self.members[id] = Member(name)
+
+    @query
+    def names(self) -> list[str]:
+        return [member.name for member in self.members.values()]
+"""
+BEFORE = FIRST.replace("Member", "MemberV1").replace("Club(Datastore", "ClubV1(Datastore, name='Club'")
+SECOND = FIRST.replace("    name: str", "    title: str").replace(".name ", ".title ")
+UPGRADE = "\n    def upgrade(self, old: ClubV1) -> None:\n        "
+MIGRATION = BEFORE + SECOND.replace("(Datastore", "(Datastore, version=2, before=ClubV1") + UPGRADE
+BROKEN = MIGRATION + "raise ValueError('a mistake')\n"
+FIXED = MIGRATION + "self.members = {id: Member(row.name) for id, row in old.members.items()}\n"
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@pytest.mark.parametrize(
+    ("activated", "replayed", "message"),
+    [(BROKEN, FIXED, "with the release whose upgrade failed"), (FIXED, BROKEN, "succeeded on the leader")],
+    ids=["failed", "succeeded"],
+)
+async def test_a_replay_with_another_outcome_stops_the_node_and_keeps_its_data(
+    tmp_path, activated, replayed, message, has_snapshot
+):
+    (addr,) = free_addrs(1)
+
+    settings = {} if has_snapshot else {"shutdown_snapshot_timeout": 0}
+    async with one_node(tmp_path, load(FIRST).Club(), addr=addr, **settings) as raft:
+        await raft.call(type(raft.store).add, 1, "ann")
+
+    club = load(activated).Club
+    snapshots = tmp_path / "node-1" / "snapshots"
+    earlier = shutil.copytree(snapshots, tmp_path / "earlier")
+    async with one_node(tmp_path, club(), addr=addr, shutdown_snapshot_timeout=0) as raft:
+        if activated is BROKEN:
+            with pytest.raises(ApplyError, match="a mistake"):
+                await raft.set_version(2)
+        else:
+            await raft.set_version(2)
+        await raft.call(club.add, 2, "bob")
+
+    # As if it had crashed before it wrote the activation's snapshot.
+    shutil.rmtree(snapshots)
+    earlier.rename(snapshots)
+
+    for _ in range(2):
+        with pytest.raises(MachineFailed, match=message):
+            async with Raft.build(1, addr, load(replayed).Club(), quick_config(tmp_path)) as raft:
+                await raft.wait()
+
+    async with one_node(tmp_path, club(), addr=addr) as raft:
+        assert await raft.call(club.names) == ["ann", "bob"]
+
+    club = load(FIXED).Club
+    async with one_node(tmp_path, club(), addr=addr) as raft:
+        await raft.set_version(2)
+        assert await raft.read(lambda state: [one.title for one in state.members.values()]) == ["ann", "bob"]
