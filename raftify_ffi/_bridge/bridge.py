@@ -222,7 +222,7 @@ class Bridge:
         function, so an application that stops its event loop at that point leaves none of our tasks pending.
         """
         if self._was_last(user):
-            await in_thread(lambda: self._free(None), left)
+            await in_thread(lambda: self._free(None), left, is_essential=True)
 
     def unregister_soon(self, user: Source, left: Callable[[], None]) -> None:
         """Like `unregister`, for when the event loop may stop before a task could finish. Always calls `left`."""

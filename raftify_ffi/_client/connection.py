@@ -77,7 +77,7 @@ class Connection:
                 return
             except asyncio.TimeoutError:
                 if other is not None and not await other.home_runs():
-                    await in_thread(self._free_without_home)
+                    await in_thread(self._free_without_home, is_essential=True)
                     return
 
     def _free_without_home(self) -> None:

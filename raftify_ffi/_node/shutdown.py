@@ -91,7 +91,7 @@ class Shutdown:
             await self._stop_store(applier)
             if not self._is_released:
                 await self._services.after_stop(applier, max(self._grace, _URGENT_CLOSE_S))
-            await in_thread(native.free)
+            await in_thread(native.free, is_essential=True)
         except asyncio.CancelledError:
             # The event loop is shutting down, so do the rest without awaiting.
             self.close_hard()
@@ -298,7 +298,7 @@ class Shutdown:
                     continue
             if node.native_or_none is None:
                 raise stands_still(node.home, limit or 0, None)
-            await in_thread(partial(self._release_directory, node.native_or_none))
+            await in_thread(partial(self._release_directory, node.native_or_none), is_essential=True)
 
     def _release_directory(self, native: NativeNode) -> None:
         """Runs on a separate thread, regardless of the home loop. The directory's next user may also take over the

@@ -81,11 +81,13 @@ def resolve(future: asyncio.Future[Any], value: Any = None, error: BaseException
         future.set_result(value)
 
 
-async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: None) -> T:
+async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: None, *, is_essential: bool = False) -> T:
     """Runs `work()` on a new thread, and returns its result or raises its exception.
 
     If the caller is cancelled, the thread still runs to completion. `then` is always called on the thread after the
     caller has been notified, even if the caller and its event loop are gone.
+
+    Essential work, such as releasing a resource, runs inline if no thread can be started.
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
@@ -106,7 +108,8 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
             then()
 
     # A blocking node is closed at exit, when Python 3.12 starts no more threads.
-    start = start_daemon if threading.main_thread().is_alive() else start_daemon_or_run
+    may_run_inline = is_essential or not threading.main_thread().is_alive()
+    start = start_daemon_or_run if may_run_inline else start_daemon
     start(body, "raftify-call")
     try:
         return await future

@@ -29,6 +29,7 @@ from raftify_ffi import (
     Role,
     SnapshotFailed,
     Status,
+    kit,
 )
 from raftify_ffi._ffi.pointer import Pointer
 from raftify_ffi._model.events import EventStream
@@ -448,3 +449,17 @@ async def test_a_client_is_closed_also_where_no_thread_can_be_started(
     client = await RaftServiceClient.build(free_addrs(1)[0])
     monkeypatch.setattr(threading.Thread, "start", cannot)
     await asyncio.wait_for(client.close(), SOON)
+
+
+@pytest.mark.parametrize("store", [KeyValue, kit.SharedState])
+async def test_a_node_is_closed_also_where_no_thread_can_be_started(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, store: Callable[[], Any]
+) -> None:
+    def cannot(_: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    async with one_node(tmp_path, store()) as raft:
+        monkeypatch.setattr(threading.Thread, "start", cannot)
+        await raft.close()
+
+    assert raft.is_finished()
