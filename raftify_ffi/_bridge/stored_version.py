@@ -67,11 +67,11 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
         active = stored.number or facts.supported_versions[-1][0] - 1
         is_blocked = any(version > active for version in facts.obstacles)
         is_automatic = facts.activates_versions and not is_blocked
-        hashes = dict(facts.supported_versions)
+        hashes = facts.supported_versions
         migrations = [version for version in facts.hash_prefixes if stored.is_older_than(version)]
         if migrations and _is_activating_alone(directory):
-            hashes |= dict.fromkeys(hashes.keys() & migrations, "")
-        settings["versions"] = ",".join(_announced(facts, stored, *one) for one in hashes.items())
+            hashes = tuple((version, "" if version in migrations else hash) for version, hash in hashes)
+        settings["versions"] = ",".join(_announced(facts, stored, *one) for one in hashes)
         settings["activate_versions"] = is_automatic
         if is_automatic and pending:
             settings["activate_format"] = True  # otherwise the version could get ahead of its format

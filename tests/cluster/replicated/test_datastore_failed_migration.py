@@ -1,7 +1,5 @@
 """A node that repeats a datastore's migration with another outcome stops, and stores nothing of it."""
 
-import shutil
-
 import pytest
 
 from raftify_ffi import ApplyError, MachineFailed, Raft
@@ -49,8 +47,10 @@ async def test_a_replay_with_another_outcome_stops_the_node_and_keeps_its_data(
 
     club = load(activated).Club
     snapshots = tmp_path / "node-1" / "snapshots"
-    earlier = shutil.copytree(snapshots, tmp_path / "earlier")
     async with one_node(tmp_path, club(), addr=addr, shutdown_snapshot_timeout=0) as raft:
+        # No snapshot can be written, as if the node crashed before it had finished one.
+        earlier = snapshots.rename(tmp_path / "earlier")
+        snapshots.touch()
         if activated is BROKEN:
             with pytest.raises(ApplyError, match="a mistake"):
                 await raft.set_version(2)
@@ -58,8 +58,7 @@ async def test_a_replay_with_another_outcome_stops_the_node_and_keeps_its_data(
             await raft.set_version(2)
         await raft.call(club.add, 2, "bob")
 
-    # As if it had crashed before it wrote the activation's snapshot.
-    shutil.rmtree(snapshots)
+    snapshots.unlink()
     earlier.rename(snapshots)
 
     for _ in range(2):

@@ -201,7 +201,8 @@ def test_a_command_without_changes_is_logged_without_the_rows_that_it_has_read()
     pair.call(Desk.note, "a", "same")
     index = pair.call(Desk.note, "a", "same")
 
-    assert msgpack.decode(pair.log[-1].removeprefix(ENTRY_PREFIX)) == ["note", msgpack.encode(index), [], {}, [], None]
+    entry = msgpack.decode(pair.log[-1].removeprefix(ENTRY_PREFIX))
+    assert entry == ["note", msgpack.encode(index), [], {}, [], None, 1]
 
 
 def test_the_index_rises_with_each_accepted_command_and_after_a_restore():
@@ -362,7 +363,9 @@ def test_a_proposal_that_is_no_call_is_rejected(call):
     assert "raftify.wrong_call" in verdict.to_text()
 
 
-@pytest.mark.parametrize("entry", [["x", b"", [["unknown", False, {}]], {}, []], ["x", b"", [], {}, [], None, 1], 7])
+@pytest.mark.parametrize(
+    "entry", [["x", b"", [["unknown", False, {}]], {}, [], None, 1], ["x", b"", [], {}, [], None, 1, 1], 7]
+)
 def test_an_entry_that_cannot_be_applied_stops_the_node(entry):
     with pytest.raises(Exception, match="cannot apply the changes") as raised:
         Pair(Desk).apply(ENTRY_PREFIX + msgpack.encode(entry))

@@ -64,7 +64,7 @@ async def test_the_stored_formats_are_as_documented():
 
     row = msgpack.encode({"name": "Ann", "color": 1})
     assert pair.log[-1] == b"\xc1raftify\xc1" + msgpack.encode(
-        ["put", b"\xc0", [["users", False, {b"ann": row}]], {}, [], None]
+        ["put", b"\xc0", [["users", False, {b"ann": row}]], {}, [], None, 1]
     )
 
     head, (tag, schema), *rest = rows_of(await snapshot_of(pair.follower))
@@ -140,7 +140,7 @@ async def test_the_first_entry_of_a_leader_records_its_new_defaults_and_names():
     pair.commit(b"rejected", pair.encode(Desk.count), pair.encode(Desk.count))
     pair.call(Desk.count)
 
-    first, *later = [msgpack.decode(entry.removeprefix(ENTRY_PREFIX))[-1] for entry in pair.log[-3:]]
+    first, *later = [msgpack.decode(entry.removeprefix(ENTRY_PREFIX))[5] for entry in pair.log[-3:]]
     color, size = msgpack.decode(first)["fields"][0]["type"][0]["items"][1][0]["fields"]
     assert (color["default"], size["default"], later) == (b"\2", b"\1", [None, None])
     assert color["type"][0]["names"] == {"BLUE": 2, "CRIMSON": 1, "RED": 1}
