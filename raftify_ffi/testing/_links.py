@@ -130,13 +130,7 @@ class Links:
         try:
             self._loop.run_forever()
         finally:
-            # asyncio leaks a connection that it is still accepting when its server is closed.
-            for node_id in self._servers:
-                self._loop.remove_reader(self._sockets[node_id])
-            for _ in range(_ACCEPT_ITERATIONS):
-                self._loop.run_until_complete(asyncio.sleep(0))
-            for server in self._servers.values():
-                server.close()
+            self._loop.run_until_complete(self._stop_listening(*self._servers))
             for task in self._connections:
                 task.cancel()
             self._loop.run_until_complete(asyncio.gather(*self._connections, return_exceptions=True))
@@ -153,6 +147,18 @@ class Links:
             task.add_done_callback(lambda _: writer.transport.abort())  # also if it is cancelled before it starts
 
         self._servers[node_id] = await asyncio.start_server(accepted, sock=self._sockets[node_id])
+
+    async def _stop_listening(self, *node_ids: int) -> None:
+        """asyncio leaks a connection that it is still accepting when its server is closed."""
+        servers = [self._servers.pop(node_id) for node_id in node_ids if node_id in self._servers]
+        for server in servers:
+            self._loop.remove_reader(server.sockets[0])
+        try:
+            for _ in range(_ACCEPT_ITERATIONS):
+                await asyncio.sleep(0)
+        finally:
+            for server in servers:
+                server.close()
 
     def _wake(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
@@ -174,7 +180,7 @@ class Links:
 
     async def _refuse_while_down(self, node_id: int) -> None:
         address = self._sockets[node_id].getsockname()
-        self._servers.pop(node_id).close()
+        await self._stop_listening(node_id)
         while node_id not in self._servers:
             await asyncio.sleep(_POLL_INTERVAL_S)
             with contextlib.suppress(OSError):
