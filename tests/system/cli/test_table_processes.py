@@ -57,6 +57,30 @@ async def test_an_export_that_ends_early_leaves_no_temporary_files(desk, tmp_pat
     assert list(scratch.iterdir()) == []
 
 
+SIGNAL_IN_FINALIZER = """
+import signal, sys, time
+from raftify_ffi.cli._temporary import temporary_directory
+
+class Garbage:
+    def __del__(self):
+        signal.raise_signal(int(sys.argv[1]))
+
+with temporary_directory():
+    Garbage()
+    time.sleep(60)
+    print("not interrupted")
+"""
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_that_arrives_during_a_finalizer_is_not_lost(tmp_path, number):
+    command = [sys.executable, "-c", SIGNAL_IN_FINALIZER, str(int(number))]
+    done = subprocess.run(command, env={**os.environ, "TMPDIR": str(tmp_path)}, capture_output=True, text=True)
+
+    assert (done.returncode, done.stdout) == (-number, "")
+    assert list(tmp_path.iterdir()) == []
+
+
 async def without_reader(*words, stdin=b""):
     """Returns the exit code of a command whose stdout and stderr are a closed pipe, as in `2>&1 | true`."""
     reader, writer = os.pipe()
