@@ -287,7 +287,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         has_inactive = self._has_inactive
         is_shared = has_inactive or bool(self.interface.parts)
         transactions = transactions_of(self.interface.layout) if self.interface.is_atomic else None
-        running = vars(RUNNING)  # one task applies the whole batch
         row_check = self._row_check
         watches_rows = row_check.has_tables and not has_inactive  # a row does not store its inactive fields
 
@@ -315,7 +314,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 RUNNING.moment = moment
                 if has_inactive:
                     RUNNING.drafts = Drafts(moment.version, moment._format)
-            running["format"] = moment._format
+            RUNNING.format = moment._format
             if watches_rows:
                 command = (signature.signature if isinstance(signature, PartMethod) else signature).where
                 if command not in row_check.finished:
@@ -330,7 +329,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 raise
             finally:
                 moment._entry = None
-                running["format"] = 0
+                RUNNING.format = 0
                 if watches_rows:
                     RUNNING.row_log = None
                 if is_shared:
