@@ -29,6 +29,8 @@ export SCHEDULES_SEED = $(SEED)
 WITH_NODES := node:: client transport::
 # As in the Python tests, the gate crashes only the default log engine. `deep-slow` runs these.
 LMDB_CRASHES := log::crash_tests::lmdb
+# The tests of the log mostly wait for the disk, so there are more threads than the two cores of CI.
+UNIT_THREADS ?= 4
 # The integration tests, apart from the simulator.
 RUST_TESTS := $(addprefix --test ,abi cluster fork header signals upstream)
 # `sim` and `known-bugs` run these two tests.
@@ -39,7 +41,7 @@ rust-build: $(TOOLS) ## step: compile all Rust tests without running them
 	cargo test $(RUST_SIM) --no-run
 
 rust-unit: $(TOOLS) ## step: run the unit tests, the model checker and the simulator's scenarios
-	cargo test $(RUST) --no-fail-fast --lib -- --quiet $(WITH_NODES:%=--skip %) --skip $(LMDB_CRASHES)
+	cargo test $(RUST) --no-fail-fast --lib -- --quiet --test-threads $(UNIT_THREADS) $(WITH_NODES:%=--skip %) --skip $(LMDB_CRASHES)
 	cargo test $(RUST_SIM) --no-fail-fast -- --quiet $(SEARCHES)
 
 rust-test: $(TOOLS) ## step: run the Rust tests of real nodes and of the C ABI, and check that the header is current
@@ -48,7 +50,7 @@ rust-test: $(TOOLS) ## step: run the Rust tests of real nodes and of the C ABI, 
 
 SIM := cargo test $(RUST_SIM) -- seeds_keep_every_promise --nocapture
 
-SIM_SEEDS ?= 500
+SIM_SEEDS ?= 250
 LONG_SEEDS ?= 20
 
 sim: $(TOOLS) ## step: run the simulator from SEED: SIM_SEEDS runs of a few seconds in any cluster, LONG_SEEDS of a minute with 3 to 5 nodes

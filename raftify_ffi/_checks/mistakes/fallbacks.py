@@ -212,7 +212,7 @@ class Parameters:
         return Values(arguments.fields | (passed & self._with_fallback) | items, optional, unset_flags, version, known)
 
     def _known_values(self, arguments: Arguments, *, is_bound: bool) -> frozenset[tuple[str, Any]]:
-        """Leaves out those that cannot matter, because the function is read again for each value."""
+        """Leaves out the values that cannot matter, because the function is read again for each value."""
         names: dict[str | int, str] = dict(enumerate(self._positional[is_bound:], start=-len(arguments.positional)))
         known = [(names.get(place, str(place)), value) for place, value in arguments.known]
         return frozenset((name, value) for name, value in known if name in self._keys_and_dumped)

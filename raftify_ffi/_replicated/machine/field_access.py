@@ -175,7 +175,7 @@ def mentioned_names(function: Callable[..., Any], classes: Iterable[type[Any]]) 
 
 
 def mentioned_functions(function: Callable[..., Any], classes: Iterable[type[Any]]) -> Iterator[types.FunctionType]:
-    """Yields a function of the application, and those that it names, directly or through others."""
+    """Yields a function of the application, and the functions that it names, directly or through others."""
     members = [vars(base) for cls in classes for base in cls.__mro__]
     functions = [inspect.unwrap(function)]
     for one in functions:  # it grows meanwhile

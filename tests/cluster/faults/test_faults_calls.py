@@ -33,6 +33,7 @@ from support.state_machines.stores import Journal, KeyValue, Scripted
 MIB = 1 << 20
 
 
+@pytest.mark.deep
 async def test_without_a_leader_every_call_ends_as_not_done(tmp_path: Path) -> None:
     addrs = free_addrs(3)
     async with Raft.build(1, addrs[0], KeyValue(), quick_config(tmp_path), dict(enumerate(addrs, 1))) as raft:

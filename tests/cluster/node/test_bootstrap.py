@@ -98,6 +98,7 @@ async def test_two_that_lost_their_directories_found_nothing_before_the_third_on
         assert await kept.read(lambda store: store.data, timeout=TIMEOUT) == {"a": "1"}
 
 
+@pytest.mark.deep
 async def test_members_of_a_new_cluster_and_one_that_has_the_old_data_both_say_so(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

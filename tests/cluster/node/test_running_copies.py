@@ -126,6 +126,7 @@ async def test_a_cloned_machine_that_announces_the_address_of_its_original_stops
         await site.check_original()
 
 
+@pytest.mark.deep
 async def test_a_copy_of_a_majority_runs_by_itself_through_restarts_and_growth(tmp_path: Path) -> None:
     async with running_site(tmp_path) as site:
         site.copy()

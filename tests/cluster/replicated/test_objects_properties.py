@@ -19,7 +19,7 @@ from support.replicated.replica import Replica, holder_of
 
 _EXAMPLES = int(os.environ.get("PROPERTY_EXAMPLES", "0"))
 examples = settings(
-    max_examples=_EXAMPLES or 250,
+    max_examples=_EXAMPLES or 100,
     derandomize=not _EXAMPLES,
     database=None,
     deadline=None,

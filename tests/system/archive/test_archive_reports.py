@@ -236,7 +236,8 @@ async def test_a_restore_does_not_warn_of_a_damaged_chunk_that_the_archiver_has_
         await run.close()
 
 
-@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.deep)])
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", [0, 1])
 async def test_the_archive_reports_only_what_it_can_restore(tmp_path, seed):
     run = Run(tmp_path, rng := random.Random(seed))
     try:

@@ -26,9 +26,8 @@ def is_empty(url: str) -> bool:
         return shared.queue("celery").counts()[:4] == (0, 0, 0, 0)
 
 
-@pytest.mark.parametrize(
-    "pool", ["prefork", *(pytest.param(pool, marks=pytest.mark.deep) for pool in ("threads", "gevent"))]
-)
+@pytest.mark.deep
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
 def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path, failure: Failure) -> None:
     with CeleryCluster(tmp_path, 3) as cluster, app_for(url := cluster.url()) as app:
         run = app.signature("run")

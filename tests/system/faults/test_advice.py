@@ -368,6 +368,7 @@ async def test_a_quota_above_the_size_of_the_lmdb_map(tmp_path):
     assert await write_and_measure_map(disk_quota=full_size + MIB) > full_size + MIB
 
 
+@pytest.mark.deep
 async def test_calls_that_need_too_much_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(plan, "node_memory", lambda members: 256 * MIB)
     small_keys = {str(number): b"" for number in range(240_000)}

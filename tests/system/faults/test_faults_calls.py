@@ -54,6 +54,7 @@ async def taken_by_one_alone(cluster: Cluster) -> tuple[Member, list[asyncio.Tas
     raise AssertionError
 
 
+@pytest.mark.deep
 async def test_in_a_minority_what_was_sent_is_unknown_and_what_comes_later_is_not_done(tmp_path: Path) -> None:
     async with cluster_of(tmp_path) as cluster:
         leader, sent = await taken_by_one_alone(cluster)

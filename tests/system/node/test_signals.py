@@ -74,6 +74,7 @@ async def test_a_handler_that_comes_in_the_middle_of_a_call_may_ask_for_the_stat
             assert raft.status.node_id == 1
 
 
+@pytest.mark.deep
 def test_a_peer_that_goes_away_does_not_end_a_program_that_leaves_sigpipe_alone(tmp_path: Path) -> None:
     for attempt in range(3):
         directory = tmp_path / str(attempt)

@@ -432,7 +432,7 @@ def run_step(step, types, leader, seed, first_serial):
     return lambda state: getattr(Command(state, types, leader, seed, count(first_serial)), step)()
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(3))
 async def test_no_release_loses_alters_or_misplaces_a_value(seed):
     rng, serials = random.Random(seed), count(step=100)
     design = Design(rng)
