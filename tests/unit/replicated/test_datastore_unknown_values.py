@@ -323,8 +323,8 @@ def test_a_default_that_has_gained_a_field_since_is_still_the_default():
 
 
 def test_the_unset_fields_of_a_model_survive():
-    Old = pydantic.create_model("User", name=str, age=(int, 0))
-    New = pydantic.create_model("User", name=str, age=(int, 0), nick=(str, ""), city=(str, ""))
+    Old = pydantic.create_model("User", name=(str, ...), age=(int, 0))
+    New = pydantic.create_model("User", name=(str, ...), age=(int, 0), nick=(str, ""), city=(str, ""))
     deployment = rolled_back(users_of(Old), users_of(New), put("ann", New(name="Ann", nick="")))
     assert deployment.leader.state.users["ann"].model_fields_set == {"name"}
 
