@@ -196,7 +196,7 @@ class DatastoreMachine(Machine, Prepare):
 
     def _applier(self, positions: Iterator[tuple[int, int, int]], format: int) -> Callable[[bytes], bytes]:
         if (binding := self._binding) is None:
-            return super()._applier(positions, format)
+            return self._unconverted_applier(positions, format)
 
         self._check_owner()
         self._raise_format(format)
@@ -207,6 +207,8 @@ class DatastoreMachine(Machine, Prepare):
             moment.index, moment._term, time_us = next(positions)
             moment.now = time_us / 1e6
             if not data.startswith(ENTRY_PREFIX):
+                if self._is_from_unconverted_leader(data, format):
+                    raise LocalFault(other_outcome_text(self.interface.name, version, version - 1))
                 raise Refused("no leader has run this command; retry it", code="raftify.not_prepared")
 
             size.written += len(data)
@@ -225,6 +227,25 @@ class DatastoreMachine(Machine, Prepare):
                 raise LocalFault(f"cannot apply the changes that the leader has logged: {error!r}") from error
             self.forget_strays()  # such as the value of a `cached_property`
             return entry.result
+
+        return apply
+
+    def _is_from_unconverted_leader(self, call: bytes, format: int) -> bool:
+        """In this format, a leader logs a call without running it only while its own state is deterministic."""
+        has_conversion = not self.declared[min(self.declared)].is_datastore
+        return has_conversion and format >= DATASTORE_FORMAT and not call.startswith(ROW)
+
+    def _unconverted_applier(self, positions: Iterator[tuple[int, int, int]], format: int) -> Callable[[bytes], bytes]:
+        """Stops at a datastore's entry, which shows that the conversion has succeeded on the leader."""
+        apply_call = super()._applier(positions, format)
+        if format < DATASTORE_FORMAT:
+            return apply_call
+        name, version = self.interface.name, self.interface.version
+
+        def apply(data: bytes) -> bytes:
+            if data.startswith(ENTRY_PREFIX):
+                raise LocalFault(other_outcome_text(name, version, version + 1))
+            return apply_call(data)
 
         return apply
 
