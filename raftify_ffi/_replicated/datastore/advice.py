@@ -143,7 +143,8 @@ def other_outcome_text(name: str, own_version: int, logged_version: int) -> str:
         return (
             f"the upgrade of {name} to version {own_version} failed when it was activated, but has succeeded on this node, "
             "so the later changes do not fit its state. Start this node once with the release whose upgrade failed, or "
-            "replace it with `raftify_cli member replace`"
+            "replace it with `raftify_cli member replace`. If the upgrade has failed only on the leader, run "
+            "`raftify_cli recover` with that node's directory alone"
         )
     return (
         f"the upgrade of {name} to version {logged_version} has succeeded on the leader, but failed on this node, so the "
