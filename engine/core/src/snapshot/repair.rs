@@ -135,6 +135,10 @@ impl Snapshots {
         }
         // After a restart, the members are known only from a later index on (S13, members at their index).
         let members_known = local.cluster_history.front().map_or(0, |(index, _)| *index);
+        // That index may be between fragments, where no snapshot can be taken (S34, fragments).
+        if pipeline.queued() >= members_known && pipeline.snapshot_index() < members_known {
+            return Some(pipeline.queued().saturating_add(1));
+        }
         Some(repair.index.max(members_known).max(pipeline.applied()))
     }
 
