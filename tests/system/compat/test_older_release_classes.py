@@ -33,11 +33,12 @@ def ring_on_each_node(cluster: ProcessCluster) -> None:
         assert node.status().error is None
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True], ids=["created by 0.5.0", "created by this release"])
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["created by 0.5.0", "created by both releases"])
 def test_a_member_of_the_other_release_starts_with_an_empty_directory(tmp_path: Path, is_upgraded: bool) -> None:
     with ProcessCluster(tmp_path, program(is_upgraded), start=False) as cluster:
         cluster[1].start(settle=False)
-        cluster[2].start()
+        # If all founders ran this release, the new cluster would start in format 9, because the class has alarms.
+        cluster[2].start(program(is_upgraded=False))
         ring_on_each_node(cluster)
         cluster[3].start(program(not is_upgraded))
         ring_on_each_node(cluster)
