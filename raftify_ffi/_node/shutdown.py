@@ -34,6 +34,8 @@ T = TypeVar("T")
 _CLOSE_SLACK_S: Final = 2.0
 #: The deadline of a close after the store has failed, or while the event loop ends.
 _URGENT_CLOSE_S: Final = 1.0
+#: How long a graceful stop during startup waits for the node to restore its snapshot.
+_RESTORE_TIMEOUT_S: Final = 1.0
 
 
 class _Timeouts(NamedTuple):
@@ -170,15 +172,18 @@ class Shutdown:
         if limits_snapshot and limit is not None:
             snapshot_limit = min(snapshot_limit, limit)
 
-        # The leader may count on a node as soon as it listens, even if `run()` has not returned yet.
-        is_listening = node.applier is not None and node.applier.has_started
-        is_serving = is_listening and self._stop.phase < Phase.CLOSING_ENGINE
+        is_serving = self._stop.phase < Phase.CLOSING_ENGINE and self._may_store_commands()
         if not self._services.takes_final_snapshot or snapshot_limit <= 0 or not is_serving:
             self.begin_close(limit)
         elif not self._stop.has_begun:
             self._timeouts = _Timeouts(snapshot_limit, limit)
             self._stop.advance(Phase.FINAL_SNAPSHOT, Reason.CLOSED)
             node.discard_outboxes()
+
+    def _may_store_commands(self) -> bool:
+        """A member follows its leader, which may count on it, even while it restores its snapshot."""
+        applier = self._node.applier
+        return applier is not None and (applier.has_started or bool(self._node.status().peers))
 
     def begin_close(self, limit: float | None, reason: Reason = Reason.CLOSED) -> None:
         """Asks the engine to stop the node within `limit` seconds. Thread-safe."""
@@ -210,8 +215,10 @@ class Shutdown:
         node = self._node
         snapshot = asyncio.ensure_future(self._services.before_stop(self._timeouts.snapshot))
         engine_stopped = asyncio.ensure_future(self._engine_stopped.wait())
+        restore_deadline = node.home.call_later(_RESTORE_TIMEOUT_S, self._close_if_restoring)
         with contextlib.suppress(asyncio.CancelledError):  # the event loop ends
             await asyncio.wait([snapshot, engine_stopped], return_when=asyncio.FIRST_COMPLETED)
+        restore_deadline.cancel()
         await cancel_all([snapshot, engine_stopped])
 
         if snapshot.cancelled():
@@ -222,6 +229,18 @@ class Shutdown:
                 )
         elif (error := snapshot.exception()) is not None:
             node.log.warning("stopping without a final snapshot: %s", text_of(error), exc_info=error)
+
+    def _close_if_restoring(self) -> None:
+        applier = self._node.applier
+        assert applier is not None
+        if applier.has_started or self._stop.phase is not Phase.FINAL_SNAPSHOT:
+            return
+
+        self._node.log.warning(
+            "stopping without a final snapshot, because it is still restoring the previous one. Start this node with "
+            "the same code, and stop it again before you change a command"
+        )
+        self.begin_close(self._timeouts.engine)
 
     def _save_outcome(self, applier: Applier, error: RaftError | None) -> RaftError | None:
         """Saves the final status, and returns the error that stopped the node, or None after a close."""

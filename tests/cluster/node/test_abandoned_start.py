@@ -10,8 +10,8 @@ import pytest
 from raftify_ffi import Config, InvalidConfig, Raft, Replicated, Since, command
 from raftify_ffi._node.store_host import StoreHost
 from raftify_ffi._replicated.machine.machine import Machine
-from support.harness.profile import free_addrs
-from support.polling import TIMEOUT
+from support.harness import free_addrs, quick_config
+from support.polling import TIMEOUT, until
 
 
 class Counter(Replicated):
@@ -135,3 +135,42 @@ async def test_a_start_that_is_retried_on_an_emptied_directory_asks_for_a_new_ob
     with pytest.raises(InvalidConfig, match="build a new node with a new object"):
         async with raft:
             await raft.call(Counter.add)
+
+
+@pytest.mark.parametrize("is_restore_endless", [False, True])
+async def test_a_member_that_stops_while_it_restores_takes_a_final_snapshot_or_warns(
+    tmp_path, caplog, is_restore_endless
+):
+    addrs = dict(enumerate(free_addrs(3), 1))
+    restore_chunks = Machine.restore_chunks
+    may_restore = asyncio.Event()
+
+    def build(node_id):
+        config = quick_config(tmp_path, shutdown_snapshot_timeout=10 * TIMEOUT)
+        return Raft.build(node_id, addrs[node_id], Counter(), config, addrs)
+
+    async def slow_restore(machine, chunks):
+        await may_restore.wait()
+        await restore_chunks(machine, chunks)
+
+    async with build(1) as raft, build(2):
+        async with build(3) as member:
+            await member.call(Counter.add)
+
+        member = build(3)
+        with mock.patch.object(Machine, "restore_chunks", slow_restore):
+            starting = asyncio.ensure_future(member.run())
+            await raft.call(Counter.add)
+            index = raft.status.applied_index
+            await until(lambda: member.status.last_index >= index)
+
+            starting.cancel()
+            if is_restore_endless:
+                await until(lambda: "it is still restoring" in caplog.text)
+            await asyncio.sleep(0)
+            may_restore.set()
+            with pytest.raises(asyncio.CancelledError):
+                await starting
+
+        async with build(3) as member:
+            assert member.status.snapshot_index >= index or "stopping without a final snapshot" in caplog.text
