@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import raftify_ffi
-from raftify_ffi import Raft, Replicated, Timed
+from raftify_ffi import Datastore, Raft, Replicated, Timed
 from raftify_ffi._replicated import formats
 from raftify_ffi._replicated.formats import (
     CLASS_FORMAT,
@@ -102,10 +102,14 @@ def test_no_code_depends_on_a_format_that_its_store_does_not_request() -> None:
     class Alarms(Timed):
         pass
 
+    class Rows(Datastore):
+        pass
+
     requests = {
         "_sql": SQL_FORMAT,
         "kit": requested_format(SharedState),
         "_replicated/timed.py": requested_format(Alarms),
+        "_replicated/datastore/machine.py": requested_format(Rows),
         "_replicated": CLASS_FORMAT,
     }
     assert max(requests.values()) <= NEWEST_FORMAT
