@@ -21,6 +21,7 @@ from ..context import RESERVED_ATTRIBUTE
 from ..definition.format_markers import Derived
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import Replicated, check_fields
+from ..definition.signature import wrong_call
 from ..definition.state_id import new_restore_id
 from ..formats import ADMIN_PREFIX, DATASTORE_FORMAT
 from ..index_gaps import IndexGap
@@ -167,6 +168,8 @@ class DatastoreMachine(Machine, Prepare):
         for number, (call, _) in enumerate(batch.proposals):
             if call.startswith(ADMIN_PREFIX):
                 verdicts[number] = not_a_datastore(self.interface.name)
+            elif call.startswith(ENTRY_PREFIX):  # in the log, it would pass for proof of a conversion
+                verdicts[number] = wrong_call("a command must be encoded as [class, version, command, arguments]")
         return verdicts
 
     def _is_exempt(self, command: bytes) -> bool:

@@ -2,8 +2,10 @@
 
 import pytest
 
-from support.harness import LoopCluster
-from support.polling import TIMEOUT
+from raftify_ffi import Refused
+from raftify_ffi._replicated.datastore.entries import ENTRY_PREFIX
+from support.harness import LoopCluster, free_addrs, one_node
+from support.polling import TIMEOUT, until
 from support.replicated.datastore_sources import load
 
 DETERMINISTIC = """
@@ -67,3 +69,19 @@ async def test_a_converted_class_is_restarted_edited_and_rolled_back(tmp_path, c
         plans = await cluster.leader.raft.read(lambda desk: [user.plan for user in desk.users.values()])
         assert plans == ["free", "paid", "free"]
         assert await cluster.states_equal()
+
+
+async def test_bytes_that_look_like_an_entry_are_rejected_before_and_after_the_conversion(tmp_path):
+    (addr,) = free_addrs(1)
+    async with one_node(tmp_path, load(DETERMINISTIC).Desk(), addr=addr) as raft:
+        await raft.call(type(raft.store).add, 1)
+
+    async with one_node(tmp_path, load(CONVERTED).Desk(), addr=addr) as raft:
+        await until(lambda: raft.status.format.active >= 9)
+        with pytest.raises(Refused):
+            await raft.propose(ENTRY_PREFIX + b"text")
+
+        await raft.set_version(3)
+        with pytest.raises(Refused):
+            await raft.propose(ENTRY_PREFIX + b"text")
+        assert await raft.read(lambda desk: list(desk.users)) == [1]
