@@ -236,10 +236,12 @@ class Shutdown:
         if applier.has_started or self._stop.phase is not Phase.FINAL_SNAPSHOT:
             return
 
-        self._node.log.warning(
-            "stopping without a final snapshot, because it is still restoring the previous one. Start this node with "
-            "the same code, and stop it again before you change a command"
-        )
+        status = self._node.status()
+        if status.last_index > status.snapshot_index:
+            self._node.log.warning(
+                "stopping without a final snapshot, because it is still restoring the previous one. If commands were "
+                "logged after that one, start this node with the same code, and stop it again before you change a command"
+            )
         self.begin_close(self._timeouts.engine)
 
     def _save_outcome(self, applier: Applier, error: RaftError | None) -> RaftError | None:

@@ -174,3 +174,31 @@ async def test_a_member_that_stops_while_it_restores_takes_a_final_snapshot_or_w
 
         async with build(3) as member:
             assert member.status.snapshot_index >= index or "stopping without a final snapshot" in caplog.text
+
+
+async def test_a_member_that_stops_while_it_restores_its_whole_log_does_not_warn(tmp_path, caplog):
+    addrs = dict(enumerate(free_addrs(2), 1))
+    is_restoring = asyncio.Event()
+
+    def build(node_id):
+        config = quick_config(tmp_path, shutdown_snapshot_timeout=10 * TIMEOUT)
+        return Raft.build(node_id, addrs[node_id], Counter(), config, addrs)
+
+    async def endless_restore(machine, chunks):
+        is_restoring.set()
+        await asyncio.Future()
+
+    async with build(1) as raft, build(2) as member:
+        await member.call(Counter.add)
+        await raft.read()
+
+    member = build(2)
+    with mock.patch.object(Machine, "restore_chunks", endless_restore):
+        starting = asyncio.ensure_future(member.run())
+        await is_restoring.wait()
+        starting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await starting
+
+    has_later_entries = member.status.last_index > member.status.snapshot_index
+    assert ("it is still restoring" in caplog.text) == has_later_entries
