@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import random
+from collections import UserDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, NamedTuple
@@ -251,9 +252,24 @@ def contents_of(state: Any) -> Contents:
     return Contents(left, right, counts, state.total, state.recent)
 
 
-class SortedDict(dict[int, Any]):
+class SortedDict(UserDict[int, Any]):
+    def __init__(self, rows: dict[int, Any] | None = None) -> None:
+        self.data = rows or {}
+        #: The keys whose rows the command has read or assigned.
+        self.used: set[int] = set()
+        self.copies: list[SortedDict] = []
+
+    def __getitem__(self, key: int) -> Any:
+        row = self.data[key]
+        self.used.add(key)
+        return row
+
+    def __setitem__(self, key: int, row: Any) -> None:
+        self.data[key] = row
+        self.used.add(key)
+
     def __iter__(self) -> Iterator[int]:
-        return iter(sorted(self.keys()))
+        return iter(sorted(self.data))
 
     def scan(self, start: int = 0, stop: int = 1000, reverse: bool = False) -> Iterator[tuple[int, Any]]:
         while keys := [key for key in self if start <= key < stop]:
@@ -261,15 +277,15 @@ class SortedDict(dict[int, Any]):
             yield key, self[key]
             start, stop = (start, key) if reverse else (key + 1, stop)
 
-    def items(self) -> Any:
-        return [(key, self[key]) for key in self]
-
-    def popitem(self) -> tuple[int, Any]:
-        key = min(self)
-        return key, self.pop(key)
-
     def separated(self) -> SortedDict:
-        return SortedDict({key: copy.deepcopy(row) for key, row in self.items()})
+        return SortedDict({key: copy.deepcopy(row) for key, row in self.data.items()})
+
+    def move_rows_to_copies(self) -> None:
+        """A table that is both copied and replaced has moved, and so have the objects of its unchanged rows."""
+        for other in self.copies:
+            for key in self.used - other.used:
+                if key in self.data and other.data.get(key) == self.data[key]:
+                    other[key] = self.pop(key)
 
 
 class ModelAlarms(dict[str, float]):
@@ -291,13 +307,22 @@ class Model:
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name in ("left", "right") and value is not vars(self)[name]:
-            value = value.separated() if isinstance(value, SortedDict) else SortedDict(value)
+            if isinstance(source := value, SortedDict):
+                source.copies.append(value := source.separated())
+            else:
+                value = SortedDict()
+                value.update(source)
+            vars(self)[name].move_rows_to_copies()
         vars(self)[name] = value
 
     def follow(self, steps: list[Step]) -> list[int]:
+        self._separate_rows()  # this forgets the rows that were used outside a command
         seen = Script(self).run(steps)
-        vars(self).update({name: vars(self)[name].separated() for name in ("left", "right")})
+        self._separate_rows()
         return seen
+
+    def _separate_rows(self) -> None:
+        vars(self).update({name: vars(self)[name].separated() for name in ("left", "right")})
 
     def add_and_refuse(self, number: int) -> None:
         self.total += number
