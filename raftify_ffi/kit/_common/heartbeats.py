@@ -19,8 +19,11 @@ T = TypeVar("T")
 _COPY_DELAY_FRACTION: Final = 1 / 4
 
 
-async def send_heartbeat(send: Callable[..., Coroutine[Any, Any, T]], limit: float) -> T:
-    """Returns the result of `send()`, or that of its copy if that succeeds first."""
+async def send_heartbeat(
+    send: Callable[..., Coroutine[Any, Any, T]], limit: float, overtaken: set[asyncio.Task[Any]]
+) -> T:
+    """Returns the result of `send()`, or that of its copy if that succeeds first. `overtaken` then holds the original
+    until it ends."""
     deadline = asyncio.get_running_loop().time() + limit
     original = _start(send())
     copy: asyncio.Task[T] | None = None
@@ -33,6 +36,8 @@ async def send_heartbeat(send: Callable[..., Coroutine[Any, Any, T]], limit: flo
         await asyncio.wait([original, copy], return_when=asyncio.FIRST_COMPLETED)
         if not original.done() and copy.exception() is None:
             # The original continues, because a cancelled command holds back its whole session.
+            overtaken.add(original)
+            original.add_done_callback(overtaken.discard)
             return copy.result()
         return await _outcome_of_both(original, copy, deadline)
     except asyncio.CancelledError:

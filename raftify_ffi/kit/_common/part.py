@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -28,7 +29,7 @@ class PartProxy:
     A call or watch that the cluster does not support yet raises `Refused` with the code `OLDER_RELEASE`.
     """
 
-    __slots__ = ("_breaker", "_headroom", "_limit", "_path", "caller")
+    __slots__ = ("_breaker", "_headroom", "_limit", "_overtaken", "_path", "caller")
 
     def __init__(
         self,
@@ -37,16 +38,26 @@ class PartProxy:
         limit: Timeout = DEFAULT,
         breaker: CircuitBreaker | None = None,
         headroom: int = 0,
+        overtaken: set[asyncio.Task[Any]] | None = None,
     ) -> None:
         self.caller = caller
         self._path = path
         self._limit = limit
         self._breaker = breaker
         self._headroom = headroom
+        #: The heartbeats that are still in flight, although their copies have been answered.
+        self._overtaken = set() if overtaken is None else overtaken
 
     def within(self, limit: Timeout) -> PartProxy:
         """Returns the same part with another deadline. `DEFAULT` keeps the current one."""
-        return self if limit is DEFAULT else PartProxy(self.caller, self._path, limit, self._breaker, self._headroom)
+        if limit is DEFAULT:
+            return self
+        return PartProxy(self.caller, self._path, limit, self._breaker, self._headroom, self._overtaken)
+
+    def overtaken_heartbeats(self) -> list[asyncio.Task[Any]]:
+        """Returns this event loop's heartbeats that no caller awaits any more, but that may still be applied."""
+        loop = asyncio.get_running_loop()
+        return [task for task in self._overtaken.copy() if task.get_loop() is loop]
 
     async def call(self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:
@@ -56,7 +67,7 @@ class PartProxy:
             limit = self.caller.limit(self._limit)
             send = partial(self.caller.call, method, args, kwargs, self._limit, self._path, headroom=self._headroom)
             if method.is_heartbeat:
-                send = partial(send_heartbeat, send, limit or self.caller.default_timeout)
+                send = partial(send_heartbeat, send, limit or self.caller.default_timeout, self._overtaken)
             if self._breaker is None:
                 return await send()
             return await self._breaker.call(send, limit, is_query=isinstance(method, Query))

@@ -141,7 +141,8 @@ class Job(Generic[V]):
                 )
             self._renewal.change_ttl(length)
             # A renewal with the old length must not be applied after the new one.
-            if outdated := [task for task in self._renewing if task.cancel()]:
+            in_flight = [*self._renewing, *self._calls.part.overtaken_heartbeats()]
+            if outdated := [task for task in in_flight if task.cancel()]:
                 await asyncio.wait(outdated)
         if is_held := await self._renewer()(self._limit):
             self._renewal.regain()
