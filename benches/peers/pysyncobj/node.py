@@ -27,7 +27,16 @@ class Node(SyncObj):  # type: ignore[misc]
     def __init__(self, own: str, others: list[str], directory: str) -> None:
         # PySyncObj is fastest here without batches: with them, proposals wait for its next tick.
         journal = str(Path(directory) / "journal")
-        conf = SyncObjConf(journalFile=journal, connectionRetryTime=0.5, appendEntriesUseBatch=False)
+        conf = SyncObjConf(
+            journalFile=journal,
+            connectionRetryTime=0.5,
+            appendEntriesUseBatch=False,
+            # The leader sends no heartbeats while it pickles its state. With the default of 0.4 s, that can
+            # start an election, which discards proposals.
+            raftMinTimeout=5,
+            raftMaxTimeout=8,
+            connectionTimeout=15,
+        )
         super().__init__(own, others, conf=conf)
         self.map = Map()
         self.orders: dict[int, Order] = {}
