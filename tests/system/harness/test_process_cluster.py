@@ -6,6 +6,7 @@ from raftify_ffi import kit
 from support.harness import ProcessCluster, serve, wait_settled_at
 
 
+@pytest.mark.deep
 def test_each_step_returns_a_settled_cluster(tmp_path):
     with ProcessCluster(tmp_path, serve()) as cluster, kit.connect_blocking(cluster.url()) as shared:
         first = cluster.leader()

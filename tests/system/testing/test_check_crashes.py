@@ -56,6 +56,7 @@ def test_each_place_gets_one_warning_that_names_a_command_that_never_succeeds() 
     assert {warning.filename for warning in caught} == {__file__}
 
 
+@pytest.mark.deep
 def test_only_an_error_filter_for_its_own_category_makes_a_warning_fail() -> None:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("error")

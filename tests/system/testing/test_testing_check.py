@@ -229,6 +229,7 @@ def rows_in_new_files() -> Rows:
     return Rows(Path(tempfile.mkdtemp(dir=os.environ["ROWS"])) / "rows.sqlite")
 
 
+@pytest.mark.deep
 def test_a_store_with_a_state_on_disk_needs_a_new_file_each_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -97,6 +97,7 @@ def test_plain(raft_cluster):
     assert "requires an `async def` test; otherwise use raftify_ffi.testing.Cluster" in text
 
 
+@pytest.mark.deep
 def test_clusters_end_on_the_loop_of_the_test_whatever_its_scope(tmp_path: Path) -> None:
     pytest.importorskip("pytest_asyncio")
     (tmp_path / "accounts.py").write_text(ACCOUNTS)
