@@ -20,10 +20,10 @@ _COPY_DELAY_FRACTION: Final = 1 / 4
 
 
 async def send_heartbeat(
-    send: Callable[..., Coroutine[Any, Any, T]], limit: float, overtaken: set[asyncio.Task[Any]]
+    send: Callable[..., Coroutine[Any, Any, T]], limit: float, overtaken: list[asyncio.Task[Any]] | None = None
 ) -> T:
-    """Returns the result of `send()`, or that of its copy if that succeeds first. `overtaken` then holds the original
-    until it ends."""
+    """Returns the result of `send()`, or that of its copy if that succeeds first. The original is then appended to
+    `overtaken`."""
     deadline = asyncio.get_running_loop().time() + limit
     original = _start(send())
     copy: asyncio.Task[T] | None = None
@@ -36,8 +36,8 @@ async def send_heartbeat(
         await asyncio.wait([original, copy], return_when=asyncio.FIRST_COMPLETED)
         if not original.done() and copy.exception() is None:
             # The original continues, because a cancelled command holds back its whole session.
-            overtaken.add(original)
-            original.add_done_callback(overtaken.discard)
+            if overtaken is not None:
+                overtaken.append(original)
             return copy.result()
         return await _outcome_of_both(original, copy, deadline)
     except asyncio.CancelledError:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -38,26 +39,32 @@ class PartProxy:
         limit: Timeout = DEFAULT,
         breaker: CircuitBreaker | None = None,
         headroom: int = 0,
-        overtaken: set[asyncio.Task[Any]] | None = None,
+        overtaken: list[asyncio.Task[Any]] | None = None,
     ) -> None:
         self.caller = caller
         self._path = path
         self._limit = limit
         self._breaker = breaker
         self._headroom = headroom
-        #: The heartbeats that are still in flight, although their copies have been answered.
-        self._overtaken = set() if overtaken is None else overtaken
+        self._overtaken = overtaken
 
     def within(self, limit: Timeout) -> PartProxy:
         """Returns the same part with another deadline. `DEFAULT` keeps the current one."""
-        if limit is DEFAULT:
-            return self
-        return PartProxy(self.caller, self._path, limit, self._breaker, self._headroom, self._overtaken)
+        return self if limit is DEFAULT else PartProxy(self.caller, self._path, limit, self._breaker, self._headroom)
 
-    def overtaken_heartbeats(self) -> list[asyncio.Task[Any]]:
-        """Returns this event loop's heartbeats that no caller awaits any more, but that may still be applied."""
-        loop = asyncio.get_running_loop()
-        return [task for task in self._overtaken.copy() if task.get_loop() is loop]
+    @contextmanager
+    def tracking_heartbeat(self) -> Iterator[tuple[PartProxy, asyncio.Future[None]]]:
+        """Yields this part for one heartbeat, and a future that is done once that is no longer in flight. It can outlast
+        its call, if the answer came from its copy."""
+        overtaken: list[asyncio.Task[Any]] = []
+        ended = asyncio.get_running_loop().create_future()
+        try:
+            yield PartProxy(self.caller, self._path, self._limit, self._breaker, self._headroom, overtaken), ended
+        finally:
+            if overtaken:
+                overtaken[0].add_done_callback(lambda _: ended.set_result(None))
+            else:
+                ended.set_result(None)
 
     async def call(self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:

@@ -13,6 +13,7 @@ from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
 from .._common.part import PartProxy
 from .._common.releases import Releases
+from .._common.renewal import Renewal
 from .._common.retry import log_failure
 from .._common.upgrade import suppress_older_release
 from .._common.wait_queue import come_near
@@ -95,8 +96,9 @@ class QueueCalls:
             return self.releases.begin(_is_confirmed(lambda: within.call(Queues.leave, request.queues[0], worker)))
         return self.releases.begin(_is_confirmed(lambda: within.call(Queues.leave_queues, worker, request.most)))
 
-    async def renew(self, queue: str, job: Held, lease: float, limit: Timeout) -> bool:
-        return await self._renewals.of((queue, limit)).ask((job, lease))
+    async def renew(self, queue: str, job: Held, renewal: Renewal, limit: Timeout) -> bool:
+        """Renews the lease with the TTL that `renewal` has when its batch is sent."""
+        return await self._renewals.of((queue, limit)).ask((job, renewal))
 
     async def native_renewals(self) -> Repeater[bool]:
         if self._native_renewals is None:
@@ -128,12 +130,15 @@ class QueueCalls:
         except QuotaExceeded:
             return [RETRY_ALONE] * len(takers)  # the quota may still admit some of them
 
-    async def _renew(self, at: tuple[str, Timeout], jobs: list[tuple[Held, float]]) -> list[bool]:
-        queue, part = at[0], self.part.within(at[1])
-        if len(jobs) == 1:
-            return [await part.call(Queues.renew, queue, *jobs[0][0], jobs[0][1])]
-        # A cluster in library format 1 rejects this command. The renewals are then sent one by one.
-        return await part.call(Queues.renew_jobs, queue, jobs)
+    async def _renew(self, at: tuple[str, Timeout], renewals: list[tuple[Held, Renewal]]) -> list[bool]:
+        queue, jobs = at[0], [(job, renewal.ttl) for job, renewal in renewals]
+        with self.part.within(at[1]).tracking_heartbeat() as (part, ended):
+            for _, renewal in renewals:
+                renewal.track(ended)
+            if len(jobs) == 1:
+                return [await part.call(Queues.renew, queue, *jobs[0][0], jobs[0][1])]
+            # A cluster in library format 1 rejects this command. The renewals are then sent one by one.
+            return await part.call(Queues.renew_jobs, queue, jobs)
 
     async def _done(self, queue: str, done: list[_Done]) -> list[bool]:
         limits = [one.limit for one in done if one.limit is not None]

@@ -18,7 +18,7 @@ from ..._replicated.api.classes import Method
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
 from .._common.releases import RELEASE_WAIT_S
-from .._common.renewal import DEADLINE_FRACTION, MIN_TTL_S, Renewal, clock
+from .._common.renewal import MIN_TTL_S, Renewal, clock
 from .._common.retry import log_failure
 from .._common.typed import V, ValueCodec
 from .._common.values import text_of, time_of
@@ -140,13 +140,15 @@ class Job(Generic[V]):
                     "renew() without a length"
                 )
             self._renewal.change_ttl(length)
-            # A renewal with the old length must not be applied after the new one.
-            in_flight = [*self._renewing, *self._calls.part.overtaken_heartbeats()]
-            if outdated := [task for task in in_flight if task.cancel()]:
-                await asyncio.wait(outdated)
-        if is_held := await self._renewer()(self._limit):
-            self._renewal.regain()
-        return is_held
+
+        while True:
+            outdated = self._renewal.outdated()
+            if not await self._renewer()(self._limit):
+                return False
+            if not outdated:
+                self._renewal.regain()
+                return True
+            await asyncio.wait(outdated)  # they may be applied last, so the renewal is repeated after them
 
     async def release(self) -> None:
         """Returns the job to the queue without counting the attempt. If the cluster takes longer than a second, the
@@ -248,20 +250,20 @@ class Job(Generic[V]):
 async def _renew(
     calls: QueueCalls, queue: str, held: Held, renewal: Renewal, guard: StallGuard | None, limit: Timeout
 ) -> bool:
-    sent, ttl = clock(), renewal.ttl
-    is_held = await calls.renew(queue, held, ttl, limit)
-    if not is_held:
+    sent, ttl = clock(), renewal.certain_ttl()
+    is_held = await calls.renew(queue, held, renewal, limit)
+    if is_held:
+        renewal.confirm(sent, ttl)
+    else:
         if guard is not None:
             guard.stop()
         renewal.expire()
-    elif ttl == renewal.ttl:
-        renewal.confirm(sent)
     return is_held
 
 
 async def _renew_in_background(renew: Callable[[Timeout], Awaitable[bool]], renewal: Renewal, job: str) -> None:
     try:
-        await renew(renewal.ttl * DEADLINE_FRACTION)
+        await renew(renewal.deadline)
     except CLOSED:
         renewal.give_up()
     except RaftError as error:

@@ -31,8 +31,8 @@ async def test_the_copy_decides_if_the_original_is_rejected(
         return "renewed"
 
     if committed:
-        assert await heartbeats.send_heartbeat(send, TIMEOUT, set()) == "renewed"
+        assert await heartbeats.send_heartbeat(send, TIMEOUT) == "renewed"
     else:
         with pytest.raises(RaftTimeout, match="the original") as raised:
-            await heartbeats.send_heartbeat(send, TIMEOUT, set())
+            await heartbeats.send_heartbeat(send, TIMEOUT)
         assert raised.value.committed is committed

@@ -79,7 +79,7 @@ KNOWN_FAULTS = {
         ],
     ),
     "worker_is_cancelled_late": KnownFault(
-        Queues, "relies on its lease", [(Renewal.confirm, "self.ttl * _TRUSTED_FRACTION", "self.ttl + 0.069")]
+        Queues, "relies on its lease", [(Renewal.confirm, "ttl * _TRUSTED_FRACTION", "ttl + 0.069")]
     ),
     "waiter_reuses_lapsed_claim": KnownFault(
         Locks, "lost as soon as|needlessly", [(keeper.Keeper.claim, _NEW_CLAIM, _SAME_CLAIM)]

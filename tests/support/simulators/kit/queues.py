@@ -221,7 +221,7 @@ class Queues:
         try:
             async with job:
                 if ending == "renew":
-                    await job.renew(self.lease * 2)
+                    await self._renew_concurrently(job)
                     self.model.check_lease(job)
                 await self._do(client, job.value)
                 self.model.check_lease(job)
@@ -238,6 +238,16 @@ class Queues:
             assert self.world.may_lose_lease(client, self.lease, begun_at), f"{client.name} has lost a job needlessly"
         except JobFailed:
             pass
+
+    async def _renew_concurrently(self, job: kit.Job) -> None:
+        async def renew_later(lease: float | None) -> None:
+            await asyncio.sleep(self.random.random() * self.random.choice([0.01, 0.3]))
+            await job.renew(lease)
+
+        leases = [None, self.lease * 2, self.random.choice([None, self.lease, self.lease * 4])]
+        for outcome in await asyncio.gather(*map(renew_later, leases), return_exceptions=True):
+            if outcome is not None:
+                raise outcome
 
     async def _do(self, client: Client, value: int) -> None:
         number = self.model.numbers[value]
