@@ -214,5 +214,5 @@ class Renewal:
 
 
 def _pending(futures: list[asyncio.Future[None]]) -> list[asyncio.Future[None]]:
-    """Leaves out those of an earlier event loop, which would never be done."""
+    """Ignores the futures of an earlier event loop, which would never be done."""
     return [future for future in futures if not future.done() and future.get_loop() is asyncio.get_running_loop()]
