@@ -90,21 +90,23 @@ class _ZonedDecoder:
 
 def row_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
     """Returns the decoder of a table's rows. `kind` hides the fields that older rows may lack."""
-    read = Codec(kind).read_result
+    codec = Codec(kind)
+    read = codec.read_result
     if not kind.times:
         return read
 
     zoned = _ZonedDecoder(kind)
     defaults = [one.default for one in kind.hidden]
-    # A zone fails every typed decoder, so postpone the lenient one that `read` would try for large ints.
-    needs_only_types = not (kind.hooks or kind.named_tuples or kind.hidden)
+    # A zone fails every typed decoder, so postpone what `read` would try for large ints and longer named tuples.
+    needs_only_types = not (kind.hooks or kind.hidden)
     read_first = decoder(kind.annotation, kind.info) if needs_only_types else read
 
     def decode(data: bytes) -> Any:
         try:
             return read_first(data)
         except msgspec.ValidationError:
-            plain = _decode_untyped(where, fill(data, defaults) if defaults else data)
+            may_lack_fields = defaults and not codec.is_complete(data)
+            plain = _decode_untyped(where, fill(data, defaults) if may_lack_fields else data)
         return read(data) if plain is None else zoned.convert(plain)
 
     return decode

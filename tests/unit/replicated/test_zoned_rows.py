@@ -18,7 +18,7 @@ from pydantic import BaseModel
 
 from raftify_ffi import Replicated, Since, Table, command, on_activation
 from raftify_ffi._apply.faults import is_node_fault
-from raftify_ffi._replicated.codec import zones
+from raftify_ffi._replicated.codec import rows, values, zones
 from raftify_ffi._replicated.versions.requested_format import activation_formats, optional_format
 from support.replicated.replica import Replica
 
@@ -247,6 +247,13 @@ def test_reading_a_row_does_not_load_its_zone_again(monkeypatch):
     assert replica.state.rows[1].tzinfo is BERLIN
 
 
+def test_reading_a_named_tuple_with_a_zone_does_not_search_for_unknown_items(monkeypatch):
+    slot = Slot(SPRING, Decimal(1))
+    replica = filled(Slot, slot)
+    monkeypatch.setattr(values, "strip", None)
+    assert repr(replica.state.rows[1]) == repr(slot)
+
+
 def test_a_node_that_lacks_the_zone_of_a_row_stops_instead_of_rejecting_the_command(monkeypatch):
     replica = filled(datetime, SPRING)
 
@@ -260,6 +267,23 @@ def test_a_node_that_lacks_the_zone_of_a_row_stops_instead_of_rejecting_the_comm
 class Visit:
     times: dict[datetime, Annotated[Literal["come", "left"], Since(2).values("left")]]
     note: Annotated[str, Since(2)] = "none"
+
+
+def test_reading_a_complete_row_with_a_zone_does_not_fill_in_defaults(monkeypatch):
+    class Visits(Replicated, version=2):
+        rows: Table[int, Visit]
+
+        def __init__(self):
+            self.rows = Table()
+
+        @command
+        def add(self) -> None:
+            self.rows[1] = Visit({SPRING: "come"}, "late")
+
+    visits = Visits()
+    visits.add()
+    monkeypatch.setattr(rows, "fill", None)
+    assert repr(visits.rows[1]) == repr(Visit({SPRING: "come"}, "late"))
 
 
 async def test_a_row_with_a_zone_follows_the_class_version():
