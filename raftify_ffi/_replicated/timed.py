@@ -21,7 +21,7 @@ from msgspec import Meta
 from .._apply.faults import is_node_fault
 from .._capacity.ledger import Account, text_size
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
-from .context import RUNNING, running_format
+from .context import RUNNING
 from .definition.format_markers import Derived, Removed, internal_from
 from .definition.interface import ALARM_HANDLER, Interface
 from .definition.methods import command
@@ -99,7 +99,8 @@ class Alarms(Replicated):
         self._set(name, seconds)
 
     def _reject_nan(self, name: str, seconds: Duration) -> None:
-        if seconds != seconds and running_format() >= NAN_ALARM_FORMAT:
+        # A thread that a command starts has no `RUNNING.format`.
+        if seconds != seconds and (RUNNING.format or self.raft._format) >= NAN_ALARM_FORMAT:
             raise ValueError(f"nan is not a valid duration for the alarm {name!r}; use {DURATION_FORMS}")
 
     def _set(self, name: str, seconds: Duration) -> None:

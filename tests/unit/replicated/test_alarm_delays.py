@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -57,6 +58,17 @@ def test_an_older_entry_with_nan_still_sets_its_alarm(cls: type[Bell], is_early:
     replica.call(cls.arm, math.nan, is_early)
     replica.state.alarms.pass_time(1, 0.0, replica.machine.index)
     assert replica.state.alarms.ringing() == "bell"
+
+
+def test_a_thread_of_a_command_treats_nan_as_the_entry_does() -> None:
+    class ThreadedBell(Bell):
+        @command
+        def is_nan_accepted(self) -> bool:
+            with ThreadPoolExecutor(1) as pool:
+                return pool.submit(self.alarms.set, "bell", math.nan).exception() is None
+
+    assert Replica(ThreadedBell, format=NAN_ALARM_FORMAT - 1).call(ThreadedBell.is_nan_accepted)
+    assert not Replica(ThreadedBell, format=NAN_ALARM_FORMAT).call(ThreadedBell.is_nan_accepted)
 
 
 @pytest.mark.parametrize("is_early", [False, True])
