@@ -34,7 +34,6 @@ from .logged_values import LoggedValues
 from .model_calls import (
     clock_comparisons,
     creating_method,
-    hooks_that_set,
     model_that_validates,
     omitted_model_factories,
     validated_fields,
@@ -56,7 +55,7 @@ from .names import (
     wrapped_by,
 )
 from .passed_fields import Fields, PassedFields
-from .replaced_fields import ReplacedField
+from .replaced_fields import ReplacedField, hooks_that_set
 from .replacements import call_of_partial
 from .silencing import is_field_silenced, is_line_silenced
 from .sources import Source, UnstableFunctions, generator_seeded_by, salted_hash
@@ -608,7 +607,7 @@ class _FunctionReader(ast.NodeVisitor):
     ) -> None:
         for name, factory in factories:
             sources = self._sources_of_factory(factory)
-            if not sources or ReplacedField(name, self._scope, self._passed).is_replaced_after(node):
+            if not sources or ReplacedField(cls, name, self._scope, self._passed).is_replaced_after(node):
                 continue
 
             hooks = hooks_that_set(cls, name) if runs_hooks else []

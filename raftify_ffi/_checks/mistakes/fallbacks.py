@@ -222,7 +222,7 @@ def _key_or_dumped_name(node: ast.AST) -> str:
     match node:
         case (
             ast.Subscript(slice=ast.Name(id=name))
-            | ast.Call(func=ast.Attribute(attr="get"), args=[ast.Name(id=name), *_])
+            | ast.Call(func=ast.Attribute(attr="get" | "model_validate"), args=[ast.Name(id=name), *_])
             | ast.Attribute(value=ast.Name(id=name), attr="model_dump" | "dict")
         ):
             return name

@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import ast
 import functools
-import types
 import typing
 from collections.abc import Iterator
 from typing import Any, Final
 
 from ..._replicated.codec.model_fields import model_fields
-from ..._replicated.versions.sources import syntax_of
 from ..._util.models import is_model
 from .fallbacks import Arguments
 from .findings import Check
-from .names import Bound, Instance, Scope, class_of, is_a, unbind
+from .names import Bound, Instance, Scope, class_of, is_a
 from .passed_fields import Fields, Passed, is_of_model_library
 from .silencing import is_field_silenced
 from .sources import Source
-from .syntax import nodes_in
 
 #: The types that pydantic compares with the system's clock, each with the type of its values.
 _CLOCK_TYPES: Final = {
@@ -48,33 +45,6 @@ def omitted_model_factories(cls: Any, passed: Fields) -> list[tuple[str, Any]]:
     """Returns the name and the default factory of each field that is certainly not passed."""
     omitted = [one for one in _fields_of(cls) if passed is not None and passed.keys().isdisjoint(one.keywords)]
     return [(one.name, one.factory) for one in omitted if callable(one.factory)]
-
-
-def hooks_that_set(cls: Any, name: str) -> list[Any]:
-    """Returns the application's constructors and validators that give a record's field a value without reading it."""
-    hooks = [getattr(cls, method, None) for method in ("__init__", "__post_init__")]
-    if is_model(cls):
-        hooks += [one.func for one in cls.__pydantic_decorators__.model_validators.values()]
-    return [hook for hook in hooks if sets_field(unbind(hook)[0], name)]
-
-
-def sets_field(function: Any, name: str) -> bool:
-    tree = syntax_of(function) if is_a(function, types.FunctionType) and not is_of_model_library(function) else None
-    is_set = False
-    for node in () if tree is None else nodes_in(tree):
-        match node:
-            case ast.Attribute(attr=key) | ast.Subscript(slice=ast.Constant(value=key)) if key == name:
-                if isinstance(node.ctx, ast.Load):
-                    return False
-                is_set |= isinstance(node.ctx, ast.Store)
-            case (
-                ast.keyword(arg=key)
-                | ast.Call(func=ast.Attribute(attr="setdefault"), args=[ast.Constant(value=key), _])
-            ):
-                is_set |= key == name
-            case ast.Dict(keys=keys):
-                is_set |= any(isinstance(one, ast.Constant) and one.value == name for one in keys)
-    return is_set
 
 
 def validated_fields(cls: Any, passed: Fields) -> dict[str, Passed]:

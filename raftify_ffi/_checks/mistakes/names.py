@@ -101,7 +101,11 @@ class Attributes:
     def _look_up_on_instance(self, cls: type[Any], name: str) -> Any:
         if name in self._field_types(cls):
             return instance_of(self._field_types(cls)[name])
-        return bind(self.of_class(cls, name), cls, Instance(cls))
+        if (attribute := self.of_class(cls, name)) is not UNKNOWN:
+            return bind(attribute, cls, Instance(cls))
+
+        guessed = self._of_unknown(name)  # an annotation may name a base class
+        return guessed if is_a(guessed, Bound) and cls in class_of(guessed.receiver).__mro__ else UNKNOWN
 
     def _guess(self, name: str) -> Any:
         """Assumes that a method is that of a class in the state, if nothing else there has its name."""
@@ -193,9 +197,13 @@ class Scope:
     def declare_parameters(self, arguments: ast.arguments, receiver: Any = UNKNOWN) -> None:
         positional = [*arguments.posonlyargs, *arguments.args]
         for one in filter(None, (*positional, *arguments.kwonlyargs, arguments.vararg, arguments.kwarg)):
-            self.variables[one.arg] = UNKNOWN if one.annotation is None else instance_of(self._type(one.annotation))
+            self.variables[one.arg] = UNKNOWN if one.annotation is None else self._parameter(one.annotation)
         if positional and receiver is not UNKNOWN:
             self.variables[positional[0].arg] = receiver
+
+    def _parameter(self, annotation: ast.expr) -> Any:
+        named = self.resolve(annotation)
+        return instance_of(named if is_a(named, type) else self._type(annotation))
 
     def _type(self, node: ast.expr) -> Any:
         """Returns the type that an annotation stands for, without None and metadata, or else `Any`."""
@@ -212,7 +220,7 @@ class Scope:
                 return self._generic_type(generic, items.elts if isinstance(items, ast.Tuple) else [items])
             case ast.Name() | ast.Attribute():
                 found = self.resolve(node)
-                return found if is_a(found, _ANNOTATIONS) else Any
+                return found if is_a(found, _ANNOTATIONS) and not _is_interface(found) else Any
         return ... if isinstance(node, ast.Constant) and node.value is ... else Any
 
     def _generic_type(self, generic: ast.expr, items: list[ast.expr]) -> Any:
@@ -314,6 +322,11 @@ class Scope:
             row = kinds if function is zip else [int, *kinds[:1]]
             return Instance(types.GenericAlias(list, (types.GenericAlias(tuple, tuple(row)),)))
         return Instance(function) if is_a(function, type) and function is not type else UNKNOWN
+
+
+def _is_interface(annotation: Any) -> bool:
+    """Such a class does not show the code of its methods."""
+    return is_a(annotation, type) and (inspect.isabstract(annotation) or typing.Protocol in annotation.__bases__)
 
 
 def _type_arguments(value: Any) -> tuple[Any, ...]:

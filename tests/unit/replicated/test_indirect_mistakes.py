@@ -169,6 +169,14 @@ AFTER = "@model_validator(mode='after')\ndef fill(self):\n    "
         (BEFORE + "data['title'] = ''", 1),
         (BEFORE + "if 'id' in data: data['id'] = UUID(data['id'])", 1),
         (AFTER + "self.id = self.id or UUID(int=1)", 1),
+        (BEFORE + "if 'id' not in data: data['id'] = UUID(int=1)", 0),
+        (BEFORE + "if not isinstance(data, dict): return data\n    return {'id': UUID(int=1), **data}", 0),
+        (AFTER + "if self.title: self.id = UUID(self.title)\n    else: raise ValueError", 0),
+        (AFTER + "if self.title: self.id = UUID(self.title); return self\n    self.id = UUID(int=1)", 0),
+        (BEFORE + "if 'uid' in data: data['id'] = data.pop('uid')", 1),
+        (AFTER + "if self.title: self.id = UUID(self.title)", 1),
+        (AFTER + "if self.title: return self\n    self.id = UUID(int=1)", 1),
+        (AFTER + "log.info('created', extra={'id': self.title})", 1),
     ],
 )
 def test_a_model_may_fill_in_the_field_itself(load: Load, hook: str, count: int) -> None:
@@ -179,12 +187,82 @@ def test_a_model_may_fill_in_the_field_itself(load: Load, hook: str, count: int)
     assert len(problems_in(load, NOTES, f"{DUMP}Note(**fields)", edit)) == count
 
 
+@pytest.mark.parametrize(
+    ("helper", "count"),
+    [
+        ("note.id = id", 0),
+        ("return note.model_copy(update={'id': id})", 0),
+        ("self.id = id", 1),
+        ("if id: note.id = id", 1),
+        ("self.cards.append(Card(id=id))", 1),
+        ("self.events.append({'id': id})", 1),
+    ],
+)
+def test_a_helper_replaces_a_default_only_if_it_always_sets_it(load: Load, helper: str, count: int) -> None:
+    edit = {"    @command": f"    def _add(self, note, id):\n        {helper}\n    @command"}
+    assert len(problems_in(load, NOTES, "self._add(Note(), id)", edit)) == count
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "self.notes.append(made)\nreturn made.model_copy(update={'id': id})",
+        "copy = made.model_copy(update={'id': id})\nself.notes.append(made)",
+        "self.notes.append(made)\nif maybe:\n    return\nmade.id = id",
+        "self.label = made.label\nmade.id = id",
+    ],
+)
+def test_a_default_that_is_used_despite_its_replacement_gets_a_warning(load: Load, body: str) -> None:
+    edit = {"class Note(Draft):": "class Note(Draft):\n    @property\n    def label(self): return str(self.id)"}
+    assert len(problems_in(load, NOTES, f"made = Note()\n{body}", edit)) == 1
+
+
+@pytest.mark.parametrize(("argument", "count"), [("draft", 1), ("note", 0)])
+def test_a_helper_validates_the_model_that_it_gets(load: Load, argument: str, count: int) -> None:
+    edit = {"def stamp(": "def validate(model: BaseModel):\n    return Note.model_validate(model)\ndef stamp("}
+    assert len(problems_in(load, NOTES, f"validate({argument})", edit)) == count
+
+
 def test_a_field_may_be_passed_at_the_path_of_its_alias(load: Load) -> None:
     edit = {
         "BaseModel, Field": "AliasPath, BaseModel, Field",
         "Field(default": "Field(validation_alias=AliasPath('meta', 'id'), default",
     }
     assert problems_in(load, NOTES, "fields = {'meta': {'id': id}}\nNote(**fields)", edit) == []
+
+
+# ---- annotations -----------------------------------------------------------------------------------------------------
+
+SESSIONS = """
+import abc, time
+from typing import Protocol
+class Touchable(Protocol):
+    def touch(self): ...
+class Abstract(abc.ABC):
+    @abc.abstractmethod
+    def touch(self): ...
+@dataclass
+class Base:
+    at: float = 0
+@dataclass
+class Session(Base, Abstract):
+    def touch(self):
+        self.at = time.time()
+def touch_all(items: list[ITEM]):
+    for item in items:
+        item.touch()
+class Desk(Replicated):
+    sessions: list[Session]
+    @command
+    def run(self) -> None:
+        BODY
+"""
+
+
+@pytest.mark.parametrize("item", ["Base", "object", "Touchable", "Abstract"])
+def test_a_general_annotation_does_not_hide_the_method_of_a_record(load: Load, item: str) -> None:
+    (problem,) = problems_in(load, SESSIONS, "touch_all(self.sessions)", {"ITEM": item})
+    assert "Desk.run calls time.time()" in problem
 
 
 # ---- handlers --------------------------------------------------------------------------------------------------------
