@@ -268,6 +268,7 @@ mod tests {
     use crate::test_cores::{command, follower, founders, leader_hello, log, message, options, sent, welcome};
     use crate::types::cluster::ClusterState;
     use crate::types::error::{ErrorCode, Result};
+    use crate::types::request::Request;
     use crate::types::wire::Hello;
     use crate::{Core, CoreOptions};
 
@@ -325,6 +326,20 @@ mod tests {
             let (mut core, _) = stopping_during_write(false);
             assert_eq!(outcome_at(&mut core, now), Some(Ok(())));
         }
+    }
+
+    #[test]
+    fn s41_the_final_snapshot_does_not_wait_for_a_replay_that_cannot_go_on() {
+        let state = log(None, (9, ClusterState::founding(&founders())), 10);
+        let options = CoreOptions { machine_applied: Some(9), entries: vec![command(10)], ..options(state) };
+        let mut core = Core::new(options).unwrap();
+        core.local.config.code_checked_at = 10;
+
+        core.prepare_stop(1, None);
+        assert_eq!(outcome_at(&mut core, 0).unwrap().unwrap_err().code, ErrorCode::NoLeader);
+        core.submit(2, Request::Snapshot, None);
+        let error = outcome_at(&mut core, 0).unwrap().unwrap_err();
+        assert_eq!(error.message, "a snapshot needs the log replayed up to index 10, but it stops at 9");
     }
 
     #[test]

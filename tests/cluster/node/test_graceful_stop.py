@@ -59,6 +59,7 @@ async def test_a_node_that_was_rolled_back_too_far_stops_and_names_the_version(
     deployed = release(1)
     cluster = await raft_cluster(lambda: deployed(), nodes=1, shutdown_snapshot_timeout=10 * TIMEOUT)
     node = cluster[1]
+    await node.raft.call(deployed.add)  # a state that the old release can rebuild, but not store
     deployed = release(2)
     await node.restart()
     await node.raft.set_version(2)
@@ -74,4 +75,4 @@ async def test_a_node_that_was_rolled_back_too_far_stops_and_names_the_version(
 
     deployed = release(2)
     await node.start()
-    assert node.raft.store.value == 1
+    assert node.raft.store.value == 2

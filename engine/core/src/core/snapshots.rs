@@ -46,6 +46,8 @@ impl Core {
             return;
         }
         let is_machine_waiting = self.pipeline.queued() == self.applicable() && !self.program.lacks_version();
+        let is_machine_stuck =
+            self.pipeline.queued() == self.applicable() && (self.program.lacks_version() || self.is_sealed());
         let Core { local, consensus, pipeline, snapshots, repairs, requests, writes, out, .. } = self;
         if !snapshots.snapshot_for_repair(local, consensus, pipeline, repairs, out, is_machine_waiting)
             && pipeline.suspect.is_none()
@@ -54,6 +56,9 @@ impl Core {
             if self.backup_wanted.is_none() || snapshots.is_urgent(local, consensus) {
                 snapshots.compact_on_request(local, consensus, pipeline, writes);
                 snapshots.snapshot_if_due(local, consensus, pipeline, requests, out);
+                if is_machine_stuck {
+                    snapshots.end_waits_for_replay(local, consensus, pipeline, requests);
+                }
             }
             if let Some(index) = self.backup_wanted {
                 snapshots.begin_stream(local, consensus, pipeline, out, index);

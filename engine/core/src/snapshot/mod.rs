@@ -188,6 +188,14 @@ fn is_machine_ahead(local: &Local, pipeline: &ApplyPipeline) -> bool {
     pipeline.queued() > local.core_applied || pipeline.queued() < pipeline.applied()
 }
 
+/// No snapshot is taken before a replay is checked (S47, checked replay). One for a jump covers the whole log.
+fn first_allowed_index(local: &Local, consensus: &Consensus) -> u64 {
+    match pending_jump(local, consensus) {
+        Some(_) => consensus.last_index(),
+        None => local.replay_check_index(consensus.last_index()),
+    }
+}
+
 fn stagger(local: &Local) -> SnapshotStagger {
     SnapshotStagger { position: position(local, local.id), members: local.cluster.members().len() as u64 }
 }
@@ -286,7 +294,7 @@ impl Snapshots {
             }
             return;
         }
-        if at < local.replay_check_index(consensus.last_index()) {
+        if at < first_allowed_index(local, consensus) {
             return;
         }
         if let Some(reason) = &self.disk.no_room {
@@ -300,10 +308,7 @@ impl Snapshots {
             return;
         }
         if pending_jump(local, consensus).is_some() {
-            if at == consensus.last_index() {
-                self.begin_snapshot(local, consensus, pipeline, out, at);
-            }
-            return;
+            return self.begin_snapshot(local, consensus, pipeline, out, at);
         }
         if let Some(lost) = present.as_ref().filter(|_| grown == 0) {
             return self.begin_rewrite(local, consensus, pipeline, out, lost);
@@ -327,6 +332,26 @@ impl Snapshots {
         if asked || is_needed || time || self.disk.is_due || fills_quota(local, grown, bytes) {
             self.byte_stagger.taken(!(time && bytes_decide));
             self.begin_snapshot(local, consensus, pipeline, out, at);
+        }
+    }
+
+    /// Called when the state machine gets no further. Ends the requests that wait for the rest of the replay.
+    pub(crate) fn end_waits_for_replay(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+        requests: &mut Requests,
+    ) {
+        let at = pipeline.snapshot_index();
+        let members_known_from = local.cluster_history.front().map_or(0, |(since, _)| *since);
+        let first_allowed = first_allowed_index(local, consensus).max(members_known_from);
+        if at >= first_allowed {
+            return;
+        }
+        for request in self.asked.drain(..) {
+            let text = format!("a snapshot needs the log replayed up to index {first_allowed}, but it stops at {at}");
+            requests.complete(request, Err(Error::not_done(ErrorCode::SnapshotFailed, text)));
         }
     }
 
