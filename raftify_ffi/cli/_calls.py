@@ -7,12 +7,10 @@ values by the types of the class.
 
 from __future__ import annotations
 
-import asyncio
 import os
-import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 import msgspec
@@ -35,11 +33,6 @@ from ._exit import CliError, ExitCode, InvalidUsage, one_line
 
 if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
-
-T = TypeVar("T")
-
-#: The seconds between two tries while the cluster is being founded.
-_RETRY_DELAY_S: Final = 0.05
 
 
 class Typed(NamedTuple):
@@ -156,7 +149,7 @@ def call_method(addr: str, typed: Typed, timeout: float, *, only_query: bool = F
     async def work(client: RaftServiceClient) -> tuple[MethodDescription, bytes]:
         method, data = await _written(client, typed, timeout, only_query=only_query)
         ask = client.query if method.kind == "query" else client.propose
-        return method, await _until(timeout, lambda left: ask(data, timeout=left))
+        return method, await _cluster.after_bootstrap(timeout, lambda left: ask(data, timeout=left))
 
     # Within a session a command is applied once.
     method, answer = _cluster.change(addr, timeout, work, session=True)
@@ -193,19 +186,6 @@ def _print_line(value: Any) -> None:
 # ---- the class of the cluster ----------------------------------------------------------------------------------------
 
 
-async def _until(timeout: float, ask: Callable[[float], Awaitable[T]]) -> T:
-    """Asks until there is an answer. While the cluster is being founded, it has none."""
-    begun = time.monotonic()
-    while True:
-        left = max(0.0, begun + timeout - time.monotonic())
-        try:
-            return await ask(left)
-        except Refused as error:
-            if error.code != "raftify.no_state" or left <= _RETRY_DELAY_S:
-                raise
-        await asyncio.sleep(_RETRY_DELAY_S)
-
-
 def _entry(cls: str, version: int, name: str, arguments: dict[str, Any], path: bytes) -> bytes:
     """Returns a call: an array of four, or of five with the path to a part."""
     written = b"".join(map(msgpack.encode, (cls, version, name, arguments)))
@@ -228,7 +208,7 @@ def _path(at: str | None) -> bytes:
 async def _described(client: RaftServiceClient, path: bytes, timeout: float) -> Description:
     asked = _entry("raftify", 1, "interface", {}, path)
     try:
-        answer = await _until(timeout, lambda left: client.query(asked, timeout=left))
+        answer = await _cluster.after_bootstrap(timeout, lambda left: client.query(asked, timeout=left))
         return msgpack.decode(answer, type=Description)
     except (InvalidArgument, ApplyError, msgspec.MsgspecError) as error:
         if isinstance(error, Refused) and (error.code or "").startswith("raftify.") and error.text != SQL_CLUSTER:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import os
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -28,6 +29,7 @@ CONNECTION_LIMIT_ADVICE: Final = "close some (one client per process is enough)"
 
 #: How long to wait for the other addresses if one has accepted a connection. A machine that is down never refuses one.
 _PROBE_WAIT_S: Final = 0.5
+_BOOTSTRAP_POLL_INTERVAL_S: Final = 0.05
 
 
 def parse_addr(text: str) -> tuple[str, int]:
@@ -173,3 +175,16 @@ def change(addr: str, timeout: float, call: Callable[[RaftServiceClient], Awaita
             return await call(client)
 
     return asyncio.run(work())
+
+
+async def after_bootstrap(timeout: float, ask: Callable[[float], Awaitable[T]]) -> T:
+    """Retries a call while a new cluster has no state yet. `ask` gets the seconds that are left."""
+    begun = time.monotonic()
+    while True:
+        left = max(0.0, begun + timeout - time.monotonic())
+        try:
+            return await ask(left)
+        except Refused as error:
+            if error.code != "raftify.no_state" or left <= _BOOTSTRAP_POLL_INTERVAL_S:
+                raise
+        await asyncio.sleep(_BOOTSTRAP_POLL_INTERVAL_S)

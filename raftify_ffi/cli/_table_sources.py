@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from .._bridge.recording import recorded
 from .._ffi.offline import extract_state
-from .._replicated.api.admin import IndexInfo, Page, TableAdmin
+from .._replicated.api.admin import IndexInfo, Listing, Page, TableAdmin
 from .._replicated.api.inspection import RecordedState, Row, StoredField, StoredState, recorded_state
 from .._util.cancel_scope import cancel_all
 from . import _backup_streams, _cluster, _persisted, _progress, _render, _table_arguments
@@ -110,9 +110,8 @@ class _Loop:
 class ClusterSource(Source):
     """A running cluster."""
 
-    def __init__(self, admin: TableAdmin, loop: _Loop) -> None:
+    def __init__(self, admin: TableAdmin, listing: Listing, loop: _Loop) -> None:
         self.admin, self.run = admin, loop.run
-        listing = self.run(admin.listing())
         self.class_name, self.version, self.kind = listing.class_name, listing.version, listing.kind
         #: The entries of the class's `retired=`.
         self.retired = frozenset(listing.retired)
@@ -204,7 +203,9 @@ def connected(addr: str, timeout: float, *, session: bool = False) -> Iterator[C
         try:
             connection = _cluster.connected(_cluster.split_addrs([addr]), timeout, session=session)
             client = loop.run(stack.enter_async_context(connection))
-            yield ClusterSource(TableAdmin(client, timeout=timeout), loop)
+            admin = TableAdmin(client, timeout=timeout)
+            listing = loop.run(_cluster.after_bootstrap(timeout, lambda _: admin.listing()))
+            yield ClusterSource(admin, listing, loop)
         finally:
             loop.run(stack.aclose())
 
