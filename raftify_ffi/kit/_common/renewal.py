@@ -5,9 +5,6 @@ renewal arrived. So the holder always gives up before the cluster grants the lea
 
 Both renewals and expiry run on a timer, and neither waits for a call in flight. A slow or hanging call therefore
 delays neither the next renewal nor the notice that the lease is lost.
-
-Renewals that overlap can be applied in any order. So after a job's TTL has changed, a longer one only counts for a
-renewal that is sent once those with the earlier TTL have ended.
 """
 
 from __future__ import annotations
@@ -42,11 +39,8 @@ class Renewal:
     __slots__ = (
         "_expires",
         "_has_expired",
-        "_in_flight",
         "_interval",
-        "_outdated",
         "_send",
-        "_shortest_ttl",
         "_stall",
         "_timer",
         "_wakes_at",
@@ -60,11 +54,6 @@ class Renewal:
 
     def __init__(self, ttl: float, send: Callable[[], object]) -> None:
         self.ttl = ttl
-        #: The shortest TTL that a renewal in flight may have.
-        self._shortest_ttl = ttl
-        #: The ends of the renewals with the current TTL, and of those with an earlier one.
-        self._in_flight: list[asyncio.Future[None]] = []
-        self._outdated: list[asyncio.Future[None]] = []
         self._send = send
         self._interval = ttl * _RENEWAL_FRACTION
         #: When the last renewal was sent, whether or not it was confirmed.
@@ -121,7 +110,7 @@ class Renewal:
 
     def confirm(self, sent: float, certain_ttl: float = math.inf) -> None:
         """Records that the cluster has accepted a renewal which was sent at that time."""
-        ttl = min(certain_ttl, self._shortest_ttl)
+        ttl = min(certain_ttl, self.ttl)
         self._expires = max(self._expires, sent + ttl * _TRUSTED_FRACTION)
         self.attempted = max(self.attempted, sent)
         self._interval, self._stall = ttl * _RENEWAL_FRACTION, 0.0
@@ -140,27 +129,11 @@ class Renewal:
 
     def change_ttl(self, ttl: float) -> None:
         """Switches to another TTL. Until that is confirmed, the cluster may have either, so the shorter one counts."""
-        self.ttl, self._shortest_ttl = ttl, min(self._shortest_ttl, ttl)
-        self._outdated, self._in_flight = self._outdated + self._in_flight, []
+        self.ttl = ttl
         self._interval = min(self._interval, ttl * _RENEWAL_FRACTION)
         self._expires = min(self._expires, clock() + ttl * _TRUSTED_FRACTION)
         if self.stop():
             self.start()
-
-    def track(self, ended: asyncio.Future[None]) -> None:
-        """Records that a renewal with the current TTL may be applied until `ended` is done."""
-        self._in_flight = [*_pending(self._in_flight), ended]
-
-    def outdated(self) -> list[asyncio.Future[None]]:
-        """Returns the ends of the renewals that may still restore an earlier TTL."""
-        self._outdated = _pending(self._outdated)
-        return self._outdated
-
-    def certain_ttl(self) -> float:
-        """Returns the TTL that a renewal guarantees if it is sent now."""
-        if not self.outdated():
-            self._shortest_ttl = self.ttl
-        return self._shortest_ttl
 
     def start(self) -> None:
         """Renews the lease until `stop`. Call it again after adding to `on_lost`."""
@@ -211,8 +184,3 @@ class Renewal:
             f"; this process's event loop was blocked for {self._stall:.1f} s, so move blocking code to "
             "asyncio.to_thread(…)"
         )
-
-
-def _pending(futures: list[asyncio.Future[None]]) -> list[asyncio.Future[None]]:
-    """Ignores the futures of an earlier event loop, which would never be done."""
-    return [future for future in futures if not future.done() and future.get_loop() is asyncio.get_running_loop()]

@@ -106,8 +106,7 @@ class BlockingJob(Generic[V]):
         return self._run("dead_letter()", lambda job: job.dead_letter(reason))
 
     def renew(self, lease: Duration | None = None) -> bool:
-        """Restarts the lease, with a new length if you give one. Returns False if it had expired, or the job is
-        settled."""
+        """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
         return self._run("renew()", lambda job: job.renew(lease))
 
     def release(self) -> None:

@@ -13,10 +13,10 @@ from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
 from .._common.part import PartProxy
 from .._common.releases import Releases
-from .._common.renewal import Renewal
 from .._common.retry import log_failure
 from .._common.upgrade import suppress_older_release
 from .._common.wait_queue import come_near
+from .job_renewal import JobRenewal
 from .messages import Batch, Delivery, Held, Put, Receipt, Taken, Taker, slot_of
 from .state import Queues
 
@@ -96,7 +96,7 @@ class QueueCalls:
             return self.releases.begin(_is_confirmed(lambda: within.call(Queues.leave, request.queues[0], worker)))
         return self.releases.begin(_is_confirmed(lambda: within.call(Queues.leave_queues, worker, request.most)))
 
-    async def renew(self, queue: str, job: Held, renewal: Renewal, limit: Timeout) -> bool:
+    async def renew(self, queue: str, job: Held, renewal: JobRenewal, limit: Timeout) -> bool:
         """Renews the lease with the TTL that `renewal` has when its batch is sent."""
         return await self._renewals.of((queue, limit)).ask((job, renewal))
 
@@ -130,7 +130,7 @@ class QueueCalls:
         except QuotaExceeded:
             return [RETRY_ALONE] * len(takers)  # the quota may still admit some of them
 
-    async def _renew(self, at: tuple[str, Timeout], renewals: list[tuple[Held, Renewal]]) -> list[bool]:
+    async def _renew(self, at: tuple[str, Timeout], renewals: list[tuple[Held, JobRenewal]]) -> list[bool]:
         queue, jobs = at[0], [(job, renewal.ttl) for job, renewal in renewals]
         with self.part.within(at[1]).tracking_heartbeat() as (part, ended):
             for _, renewal in renewals:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 import weakref
 from collections.abc import Awaitable, Callable
 from functools import cached_property, partial
@@ -12,17 +13,18 @@ from typing import Final, Generic
 
 from ..._errors import InvalidArgument, QuotaExceeded, RaftError
 from ..._ffi.durations import Duration
-from ..._ffi.timeouts import Timeout
+from ..._ffi.timeouts import Timeout, remaining
 from ..._model.background import CLOSED, spawn
 from ..._replicated.api.classes import Method
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
 from .._common.releases import RELEASE_WAIT_S
-from .._common.renewal import MIN_TTL_S, Renewal, clock
+from .._common.renewal import MIN_TTL_S, clock
 from .._common.retry import log_failure
 from .._common.typed import V, ValueCodec
 from .._common.values import text_of, time_of
 from .calls import QueueCalls, Request
+from .job_renewal import JobRenewal
 from .messages import Delivery, Held, Receipt, Taker
 from .stall_guard import StallGuard
 from .state import MAX_FREE_REASON_CHARS, Queues
@@ -65,7 +67,7 @@ class Job(Generic[V]):
             else:
                 job._renew_soon()
 
-        renewal: Renewal = Renewal(lease, renew)
+        renewal: JobRenewal = JobRenewal(lease, renew)
         self._renewal = renewal
         self._renewal.confirm(sent)
         self._guard = guard
@@ -75,6 +77,8 @@ class Job(Generic[V]):
         self._renewing: set[asyncio.Task[None]] = set()
         #: Whether `done`, `fail` or `release` found the lease still held. None before any of them.
         self._settled: bool | None = None
+        #: Whether one of them has been called, and has not failed.
+        self._is_ending = False
         self._scope: CancelScope | None = None
         #: The name of the job's queue, and the job's number.
         self.queue = queue
@@ -132,8 +136,7 @@ class Job(Generic[V]):
             return await part.call(command, *job, reason[:MAX_FREE_REASON_CHARS], *arguments)
 
     async def renew(self, lease: Duration | None = None) -> bool:
-        """Restarts the lease, with a new length if you give one. Returns False if it had expired, or the job is
-        settled."""
+        """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
         if lease is not None and (length := lease_of(lease)) != self._renewal.ttl:
             if self._guard is not None:  # a native renewal with the old length might be applied later
                 raise InvalidArgument(
@@ -142,30 +145,37 @@ class Job(Generic[V]):
                 )
             self._renewal.change_ttl(length)
 
-        while True:
-            outdated = self._renewal.outdated()
-            if not await self._renewer()(self._limit):
-                return False
-            if not outdated:
-                self._renewal.regain()
-                return True
-            await asyncio.wait(outdated)  # they may be applied last, so the renewal is repeated after them
+        begun, outdated = time.monotonic(), self._renewal.outdated()
+        if not await self._renewer()(self._limit):
+            return False
+
+        if outdated:
+            again = partial(_renew_in_background, self._renewer(), self._limit, self._renewal, str(self))
+            repeat = spawn("the renewal of a job", _renew_after(outdated, again, self._renewal), self._renewing)
+            await asyncio.wait([repeat], timeout=remaining(self._calls.part.caller.limit(self._limit), begun))
+            if self._renewal.has_expired:
+                return self._is_ending  # then the worker itself has ended the lease, after it was renewed
+
+        self._renewal.regain()
+        return True
 
     async def release(self) -> None:
         """Returns the job to the queue without counting the attempt. If the cluster takes longer than a second, the
         release continues in the background."""
         self._renewal.stop()
         self._stop_guard()
-        self._settled = self._settled is not False
+        self._settled, self._is_ending = self._settled is not False, True
         request = Request([self._queue], Taker(self._worker, self._renewal.ttl))
         await asyncio.wait([self._calls.leave(request)], timeout=RELEASE_WAIT_S)
 
     async def _settle(self, report: Awaitable[bool]) -> bool:
         # A renewal that follows the report finds no lease, which must not count as a loss.
         was_renewing = self._renewal.stop()
+        self._is_ending = True
         try:
             was_held = await report
         except BaseException:
+            self._is_ending = self._settled is not None
             if was_renewing:
                 self._renewal.start()
             raise
@@ -188,7 +198,8 @@ class Job(Generic[V]):
     def _renew_soon(self) -> None:
         if self._guard is not None:
             self._guard.reset(self._renewal.left)
-        spawn("the renewal of a job", _renew_in_background(self._renewer(), self._renewal, str(self)), self._renewing)
+        renewing = _renew_in_background(self._renewer(), self._renewal.deadline, self._renewal, str(self))
+        spawn("the renewal of a job", renewing, self._renewing)
 
     # ---- `async with job:` -------------------------------------------------------------------------------------------
 
@@ -249,7 +260,7 @@ class Job(Generic[V]):
 
 
 async def _renew(
-    calls: QueueCalls, queue: str, held: Held, renewal: Renewal, guard: StallGuard | None, limit: Timeout
+    calls: QueueCalls, queue: str, held: Held, renewal: JobRenewal, guard: StallGuard | None, limit: Timeout
 ) -> bool:
     sent, ttl = clock(), renewal.certain_ttl()
     is_held = await calls.renew(queue, held, renewal, limit)
@@ -262,9 +273,21 @@ async def _renew(
     return is_held
 
 
-async def _renew_in_background(renew: Callable[[Timeout], Awaitable[bool]], renewal: Renewal, job: str) -> None:
+async def _renew_after(
+    outdated: list[asyncio.Future[None]], renew: Callable[[], Awaitable[None]], renewal: JobRenewal
+) -> None:
+    """Repeats a renewal once those with an earlier TTL have ended, because they may have been applied last."""
+    while outdated:
+        await asyncio.wait(outdated)
+        outdated = renewal.outdated()
+        await renew()
+
+
+async def _renew_in_background(
+    renew: Callable[[Timeout], Awaitable[bool]], limit: Timeout, renewal: JobRenewal, job: str
+) -> None:
     try:
-        await renew(renewal.deadline)
+        await renew(limit)
     except CLOSED:
         renewal.give_up()
     except RaftError as error:

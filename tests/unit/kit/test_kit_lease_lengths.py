@@ -6,6 +6,7 @@ import pytest
 
 from raftify_ffi.kit import Queues
 from raftify_ffi.kit._common import heartbeats
+from raftify_ffi.kit._queues import jobs as jobs_module
 from raftify_ffi.kit._queues.job_store import job_alarm
 from support.kit.outcomes import cluster as cluster
 from support.kit.outcomes import shared as shared
@@ -30,15 +31,15 @@ class DelayedRenewals:
         if passes_copies:
             monkeypatch.setattr(heartbeats, "_COPY_DELAY_FRACTION", 0)
 
-    async def _send(self, caller, method, arguments, *rest, in_session=True, **options):
+    async def _send(self, caller, method, arguments, *rest, **options):
         leases = []
         if method.is_heartbeat:
             leases = [arguments[-1]] if method is Queues.renew else [lease for _, lease in arguments[-1]]
-        if SHORT in leases and (in_session or not self._passes_copies):
+        if SHORT in leases and (options.get("in_session", True) or not self._passes_copies):
             self.held.append(asyncio.current_task())
             await self.released.wait()
 
-        answer = await self._call(caller, method, arguments, *rest, in_session=in_session, **options)
+        answer = await self._call(caller, method, arguments, *rest, **options)
         self.long_answers += LONG in leases
         return answer
 
@@ -73,3 +74,41 @@ async def test_a_late_renewal_does_not_shorten_the_lease_again(
 
     assert min(await cluster.read(lambda state: [lease_left(state, job) for job in jobs])) > SHORT
     assert all(job._renewal.left > SHORT for job in jobs)
+
+
+async def extension_that_waits(shared, monkeypatch, deadline):
+    """Returns a job, the task that extends its lease, and the earlier renewal that this waits for."""
+    await shared.within(TIMEOUT).queue("mail").put(1)
+    job = await shared.within(TIMEOUT).queue("mail").take(lease=SHORT)
+    delayed = DelayedRenewals(monkeypatch, job._calls.part.caller, passes_copies=False)
+    job._renew_soon()
+    await until(lambda: delayed.held)
+
+    if deadline is not None:  # only the wait sees it, so that no command times out on a slow machine
+        monkeypatch.setattr(jobs_module, "remaining", lambda limit, begun: deadline)
+    extending = asyncio.create_task(job.renew(LONG))
+    await until(lambda: delayed.long_answers)
+    return job, extending, delayed
+
+
+@pytest.mark.parametrize("outcome", ["done", "fail", "release"])
+async def test_an_extension_succeeds_if_the_worker_ends_the_job_meanwhile(shared, monkeypatch, outcome):
+    job, extending, delayed = await extension_that_waits(shared, monkeypatch, None)
+    await getattr(job, outcome)()
+    delayed.released.set()
+    assert await extending
+
+
+@pytest.mark.parametrize("ends_by", ["deadline", "cancellation"])
+async def test_an_extension_is_completed_after_its_caller_has_stopped_waiting(cluster, shared, monkeypatch, ends_by):
+    job, extending, delayed = await extension_that_waits(shared, monkeypatch, 0 if ends_by == "deadline" else None)
+    if ends_by == "deadline":
+        assert await asyncio.wait_for(extending, TIMEOUT)
+    else:
+        await until(lambda: len(job._renewing) == 2)
+        extending.cancel()
+    assert job._renewal.left <= SHORT
+
+    delayed.released.set()
+    await until(lambda: job._renewal.left > SHORT)
+    assert await cluster.read(lambda state: lease_left(state, job)) > SHORT
