@@ -170,6 +170,7 @@ def test_only_its_own_page_can_press_its_buttons(idle: Requests) -> None:
     assert idle.ask("POST", "/text", "x" * 5000)[0] == 413
 
 
+@pytest.mark.deep
 def test_every_button_does_what_it_says(demo: Demo) -> None:
     def is_healthy(frame: Frame) -> bool:
         return all(one["state"] == "running" and one["leader"] == frame["leader"] != 0 for one in frame["nodes"])
@@ -245,6 +246,7 @@ def test_a_port_in_use_is_reported_in_one_line(tmp_path: Path) -> None:
 # ---- the page
 
 
+@pytest.mark.deep
 async def test_the_page_shows_the_next_leader_and_the_data(demo: Demo, tmp_path: Path) -> None:
     async with open_browser(tmp_path) as browser:
         await use_the_page(browser, f"http://127.0.0.1:{demo.port}/")

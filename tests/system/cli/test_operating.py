@@ -157,6 +157,7 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(w
         assert back.wait() == 1
 
 
+@pytest.mark.deep
 def test_a_learner_is_in_reserve_and_a_node_moves(workspace: Workspace, three: list[Process]) -> None:
     program = workspace.directory / "kv.py"
     before = program.read_text()
@@ -180,6 +181,7 @@ def test_a_learner_is_in_reserve_and_a_node_moves(workspace: Workspace, three: l
         assert members()[3] == ("voter", workspace.adapt("127.0.0.1:7004"))
 
 
+@pytest.mark.deep
 def test_all_nodes_move_at_once_with_their_data(workspace: Workspace) -> None:
     with three_in(workspace) as nodes:
         for node in nodes:

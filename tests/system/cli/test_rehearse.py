@@ -128,6 +128,7 @@ async def test_a_new_version_is_tried_on_the_state_at_the_end(bank: Path, larges
     assert told["activation_seconds"] is not None and told["activation_peak_memory"] > 1 << 20
 
 
+@pytest.mark.deep
 async def test_a_log_in_which_another_version_came_into_force_is_applied_in_both(tmp_path: Path) -> None:
     program = f"{NEXT.replace('LARGEST', 'max(old.balance.values())')}\n    @command\n    def top(self) -> int:\n        return self.largest\n"
     module: Any = module_of(tmp_path / "bank.py", program)

@@ -113,6 +113,7 @@ def difference(done: Any) -> dict[str, Any]:
     return dict(json.loads(done.stdout)["difference"])
 
 
+@pytest.mark.deep
 async def test_states_are_compared_although_the_initial_state_was_edited(load: Load, tmp_path: Path) -> None:
     await run(tmp_path, old := load(PROGRAM), shutdown_snapshot_timeout=0)
     initial = {"#more": "def __init__(self) -> None: self.value = 7"}

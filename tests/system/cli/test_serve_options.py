@@ -20,6 +20,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "node.toml"
 
 
+@pytest.mark.deep
 def test_a_node_logs_json_and_its_keys_can_be_watched(tmp_path: Path) -> None:
     addr = f"127.0.0.1:{free_ports(1)[0]}"
     variables = {**environment(), "RAFTIFY_SERVE_PEERS": f"1={addr}", "RAFTIFY_SERVE_LOG_FORMAT": "JSON"}

@@ -18,6 +18,7 @@ BENCHES = ROOT / "benches"
 MEASURE = "import json; from stress.clients import measure; print(json.dumps(measure(40, 16, 10, 3)))"
 
 
+@pytest.mark.deep
 @pytest.mark.hangs_after(300)
 def test_clients_that_stand_still_hold_up_no_others(tmp_path: Path) -> None:
     need("cc")

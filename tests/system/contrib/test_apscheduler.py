@@ -220,6 +220,7 @@ def test_a_standby_replaces_a_suspended_scheduler_which_is_then_fenced(url, sche
     assert [job.next_run_time for job in admin.get_jobs()] == [first + 2 * DAY, first + 9 * DAY]
 
 
+@pytest.mark.deep
 def test_no_run_is_lost_or_repeated_when_the_raft_leader_fails(tmp_path, failure):
     with ProcessCluster(tmp_path, serve()) as nodes, Schedulers() as schedulers:
         two, first, step = [schedulers.start(nodes.url()) for _ in range(2)], now(), timedelta(seconds=0.05)

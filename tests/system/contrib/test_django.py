@@ -79,6 +79,7 @@ class Browser:
             return tuple(map(int, response.read().split())) if response.status == 200 else response.status
 
 
+@pytest.mark.deep
 def test_forked_workers_share_sessions_and_counters_through_a_failover(tmp_path, failure):
     with ProcessCluster(tmp_path, serve()) as nodes, site("gunicorn", nodes.url(), tmp_path) as port:
         browsers = [Browser(port) for _ in range(4)]

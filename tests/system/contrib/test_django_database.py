@@ -212,6 +212,7 @@ def real_cache(environment, kit_url):
         assert (keys.size(), keys.get(":1:real")) == (1, 1)
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("real_cache")
 def test_tests_use_temporary_nodes(addr, manage, tmp_path):
     assert "Ran 8 tests" in manage("test", *CASES)

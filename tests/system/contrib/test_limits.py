@@ -142,6 +142,7 @@ async def test_slowapi_limits_an_async_endpoint(url, strategy):
         await endpoint(Request({"type": "http", "path": "/", "method": "GET"}))
 
 
+@pytest.mark.deep
 def test_hits_survive_a_failover_and_an_outage_raises_storage_error(tmp_path, caplog, monkeypatch, failure):
     limit = per_decade(4)
     with ProcessCluster(tmp_path, serve()) as nodes:

@@ -59,6 +59,7 @@ def succeeds(call):
     return False
 
 
+@pytest.mark.deep
 def test_a_failover_causes_no_error_and_a_stopped_cluster_gets_no_calls_until_it_returns(
     tmp_path, monkeypatch, failure
 ):

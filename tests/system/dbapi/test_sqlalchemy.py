@@ -276,6 +276,7 @@ async def test_the_url_of_the_other_clients_works_for_engines_and_migrations(add
     await engine.dispose()
 
 
+@pytest.mark.deep
 def test_concurrent_transfers_keep_their_total_when_the_leader_fails(tmp_path: Path, failure: Failure) -> None:
     cluster = ProcessCluster(tmp_path, serve("--sql"))
     engine = sa.create_engine(f"sqlite+{cluster.url()}")

@@ -76,6 +76,7 @@ def test_errors_get_the_statuses_in_the_table(workspace):
     assert done.stdout == "404 409 409 422 202 202 503 504 400 500\n", done.stderr
 
 
+@pytest.mark.deep
 @pytest.mark.prints_traceback("DirectoryInUse")
 def test_a_second_web_server_for_one_node_is_told_to_be_a_client(workspace):
     for package in ("fastapi", "uvicorn"):

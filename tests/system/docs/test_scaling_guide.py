@@ -2,11 +2,14 @@
 
 from contextlib import ExitStack
 
+import pytest
+
 from support.running.doc_examples import Workspace
 from support.running.operator_pages import code_of
 from support.running.processes import free_ports
 
 
+@pytest.mark.deep
 def test_keys_are_split_over_two_clusters(tmp_path):
     workspace = Workspace(tmp_path, {str(written): str(free) for written, free in enumerate(free_ports(6), 7001)})
     for name in ("shards.py", "visit.py"):

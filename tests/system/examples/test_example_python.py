@@ -235,6 +235,7 @@ def test_a_node_ends_in_order_on_a_signal(tmp_path: Path, number: signal.Signals
         assert alone.process.wait(TIMEOUT) == 0
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("content", "explained"),
     [
@@ -253,6 +254,7 @@ def test_a_file_that_cannot_be_used_is_explained(tmp_path: Path, content: str | 
         assert "Traceback" not in process.text()
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("web", [None, "127.0.0.1:http", "127.0.0.1:99999"])
 def test_an_address_that_the_web_server_cannot_have_is_explained(tmp_path: Path, web: str | None) -> None:
     """With `None`, the web server is given the address where the node itself listens."""

@@ -3,6 +3,8 @@
 import re
 import sys
 
+import pytest
+
 from support.harness import free_addrs
 from support.running.child_environment import environment
 from support.running.processes import run_command
@@ -72,6 +74,7 @@ async def test_assertion_in_the_loop(tmp_path):
 """
 
 
+@pytest.mark.deep
 def test_tracebacks_and_exits_fail_a_test_and_a_failure_shows_the_nodes(tmp_path):
     (tmp_path / "test_suite.py").write_text(SUITE)
     (addr,) = free_addrs(1)

@@ -17,6 +17,7 @@ from support.plugins.leader_failures import Failure
 from support.state_machines.stores import Purses
 
 
+@pytest.mark.deep
 async def test_leaders_fail_under_load_and_each_call_of_the_others_counts_once(
     tmp_path: Path, log_engine: str, failure: Failure
 ) -> None:

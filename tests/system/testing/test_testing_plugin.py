@@ -60,6 +60,7 @@ def test_a_project_that_does_not_use_it_imports_nothing_of_the_package(tmp_path:
     assert code == 0 and "1 passed" in text, text
 
 
+@pytest.mark.deep
 def test_a_project_that_runs_its_async_tests_by_itself_gets_clusters_too(tmp_path: Path) -> None:
     (tmp_path / "accounts.py").write_text(ACCOUNTS)
     (tmp_path / "conftest.py").write_text("""
