@@ -148,6 +148,7 @@ def _frozen_garbage_is_collected() -> Iterator[None]:
     yield
     gc.unfreeze()
     gc.collect()
+    gc.freeze()  # pytest and the interpreter would look through the survivors several times more
 
 
 class _Complaints(logging.Handler):
