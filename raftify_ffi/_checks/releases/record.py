@@ -133,7 +133,7 @@ class Record:
         self._applied_before = 0
         #: What `save` writes until this release has read a state. It lacks this run, and its passed comparison.
         self._before_state: Contents | None = None
-        #: Whether the directory has entries of an unknown release, and this one has not passed its comparison.
+        #: Whether the directory has entries but no recorded release, and this one has not passed its comparison.
         self.has_unattributed_entries = False
 
         if deployments.last is None and contents.runs and not deployments.is_kept:
@@ -237,18 +237,17 @@ class Record:
                 return replace(other, source=known.source)
         return other
 
-    def begin_run(self, held_index: int, snapshot_index: int, *, has_run_here: bool = False) -> None:
+    def begin_run(self, held_index: int, snapshot_index: int) -> None:
         """Records that this release applies the log from now on.
 
         The file says so only after `record_state`, because a release that cannot read the state applies nothing.
-        `has_run_here` says that another file shows this release to have applied the log.
         """
         contents = self._contents
         own_until = held_index if contents.own_until is None else min(contents.own_until, held_index)
         for run in contents.runs:
             run.until = own_until if run.until is None else min(run.until, own_until)
 
-        self._begin_comparison(own_until, snapshot_index, has_run_here)
+        self._begin_comparison(own_until, snapshot_index)
         self._before_state = replace(contents, runs=list(contents.runs))
 
         if contents.runs and contents.runs[-1].id == self._release.id:
@@ -272,7 +271,7 @@ class Record:
 
     # ---- the comparison with the cluster -----------------------------------------------------------------------------
 
-    def _begin_comparison(self, own_until: int, snapshot_index: int, has_run_here: bool) -> None:
+    def _begin_comparison(self, own_until: int, snapshot_index: int) -> None:
         contents = self._contents
         if contents.awaits_comparison:
             return
@@ -284,7 +283,7 @@ class Record:
             return
 
         # A new node may have stored entries, and been killed before it wrote its first record.
-        self.has_unattributed_entries = self.last is None and not has_run_here
+        self.has_unattributed_entries = self.last is None
         contents.own_until = own_until
         if self.start is Start.EMPTY:
             self.start = Start.ORDINARY  # it only lacks the record, as a recovered directory may

@@ -113,10 +113,10 @@ class CodeWatch(CodeChecks):
             "canary": self.policy.holds_back_canary,
         }
 
-    def begin(self, node: RunningNode, held_index: int, snapshot_index: int, *, has_run_here: bool) -> None:
+    def begin(self, node: RunningNode, held_index: int, snapshot_index: int) -> None:
         """Called when the engine has opened the directory, before anything is applied."""
         self._node = node
-        self.record.begin_run(held_index, snapshot_index, has_run_here=has_run_here)
+        self.record.begin_run(held_index, snapshot_index)
         self.needs_cluster = self.record.needs_comparison
         self.replays_until = self.record.replays_until
         self._save()

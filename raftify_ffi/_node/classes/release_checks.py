@@ -48,7 +48,7 @@ class ReleaseChecks:
 
     def begin(self, held_index: int, snapshot_index: int, findings: Findings) -> None:
         """Called when the engine has opened the directory, before anything is applied."""
-        self.code.begin(self._node, held_index, snapshot_index, has_run_here=self.replay.has_own_hashes)
+        self.code.begin(self._node, held_index, snapshot_index)
         self.replay.begin(snapshot_index, findings)
 
     async def watch(self) -> None:

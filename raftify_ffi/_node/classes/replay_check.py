@@ -190,12 +190,6 @@ class ReplayCheck(ReplayChecks):
         self.is_comparing = self._comparison.next_index is not None
 
     @property
-    def has_own_hashes(self) -> bool:
-        """Whether this release has recorded the newest hashes. It has then applied entries in this directory."""
-        passes = self._hashes.passes()
-        return bool(passes) and passes[-1][0].release == self._release
-
-    @property
     def may_refuse_state(self) -> bool:
         """Whether a difference would still stop the node, and no dry run has looked for one."""
         return self._lacks_dry_run and self.is_comparing

@@ -13,7 +13,6 @@ import pytest
 
 from raftify_ffi import Raft, RaftError
 from support.harness import QUICK_ELECTIONS, free_addrs, quick_config
-from support.polling import TIMEOUT, until
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 
@@ -59,13 +58,10 @@ class Members:
     def record(self, node_id: int) -> Path:
         return self._directory / f"node-{node_id}" / "code.json"
 
-    def hashes(self, node_id: int) -> Path:
-        return self.record(node_id).with_name("state-hashes")
-
     def keep_only_log(self, node_id: int) -> None:
         """Deletes the files that a new node has not written yet."""
         self.record(node_id).unlink()
-        self.hashes(node_id).unlink(missing_ok=True)
+        self.record(node_id).with_name("state-hashes").unlink(missing_ok=True)
 
 
 @pytest.mark.parametrize(("node_id", "is_damaged"), [(3, False), pytest.param(1, True, marks=pytest.mark.deep)])
@@ -110,36 +106,6 @@ async def test_a_release_that_stops_before_it_reaches_its_cluster_is_not_recorde
     async with AsyncExitStack() as stack:
         nodes = await members.start(stack, right)
         assert await nodes[2].call(right.Till.sell, 10) == 30
-
-
-async def test_a_release_that_has_hashed_its_state_replays_its_log_without_the_cluster(
-    load: Load, tmp_path: Path
-) -> None:
-    right = load(PROGRAM)
-    members = Members(tmp_path, 2)
-    async with AsyncExitStack() as stack:
-        nodes = await members.create(stack, right)
-        await nodes[1].verify(timeout=TIMEOUT)
-        await until(members.hashes(2).exists)
-    members.record(2).unlink()
-
-    async with members.build(2, right.Till()) as raft:
-        await until(lambda: raft.stale_read(lambda till: till.total) == 10)
-
-
-async def test_the_hashes_of_another_release_do_not_let_a_node_replay(load: Load, tmp_path: Path) -> None:
-    right = load(PROGRAM)
-    members = Members(tmp_path, 2)
-    async with AsyncExitStack() as stack:
-        nodes = await members.create(stack, right)
-        await nodes[1].verify(timeout=TIMEOUT)
-        await until(members.hashes(2).exists)
-        await nodes[2].snapshot()
-        await nodes[2].call(right.Till.sell, 0)
-    members.record(2).unlink()
-
-    async with members.build(2, load(PROGRAM, FEE).Till()):
-        assert not members.record(2).exists()
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.deep)])
