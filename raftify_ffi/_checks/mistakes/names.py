@@ -105,7 +105,8 @@ class Attributes:
             return bind(attribute, cls, Instance(cls))
 
         guessed = self._of_unknown(name)  # an annotation may name a base class
-        return guessed if is_a(guessed, Bound) and cls in class_of(guessed.receiver).__mro__ else UNKNOWN
+        is_of_subclass = is_a(guessed, Bound) and cls in class_of(guessed.receiver).__mro__
+        return guessed if is_of_subclass and len(_subclasses_that_define(cls, name)) <= 1 else UNKNOWN
 
     def _guess(self, name: str) -> Any:
         """Assumes that a method is that of a class in the state, if nothing else there has its name."""
@@ -120,6 +121,11 @@ class Attributes:
 
 def _class_attribute(cls: type[Any], name: str) -> Any:
     return next((vars(base)[name] for base in cls.__mro__ if name in vars(base)), UNKNOWN)
+
+
+def _subclasses_that_define(cls: type[Any], name: str) -> set[type[Any]]:
+    found = {cls} if name in vars(cls) else set()
+    return found.union(*(_subclasses_that_define(one, name) for one in type.__subclasses__(cls)))
 
 
 def _field_types(cls: type[Any]) -> dict[str, Any]:
@@ -326,7 +332,9 @@ class Scope:
 
 def _is_interface(annotation: Any) -> bool:
     """Such a class does not show the code of its methods."""
-    return is_a(annotation, type) and (inspect.isabstract(annotation) or typing.Protocol in annotation.__bases__)
+    if not is_a(annotation, type):
+        return False
+    return annotation is object or inspect.isabstract(annotation) or typing.Protocol in annotation.__bases__
 
 
 def _type_arguments(value: Any) -> tuple[Any, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import dataclasses
 import functools
+import inspect
 import types
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -42,14 +43,18 @@ class ReplacedField:
         return self._is_replaced_in(block[block.index(statement) + 1 :], variable)
 
     def _is_replaced_in(self, block: list[ast.stmt], variable: str) -> bool:
-        uses = {statement: [one for one in nodes_in(statement) if is_variable(one, variable)] for statement in block}
-        is_ever_stored = any(self._is_stored(one) for found in uses.values() for one in found)
+        def uses_in(statement: ast.stmt) -> list[ast.AST]:
+            return [one for one in nodes_in(statement) if is_variable(one, variable)]
+
+        def is_ever_stored() -> bool:
+            return any(self._is_stored(one) for statement in block for one in uses_in(statement))
 
         def replaces(record: ast.AST) -> bool:
-            return self._changes(record) or (not is_ever_stored and self._replaces_in_copy(record))
+            return self._changes(record) or (self._replaces_in_copy(record) and not is_ever_stored())
 
         is_stored = False
-        for statement, found in uses.items():
+        for statement in block:
+            found = uses_in(statement)
             relevant = [one for one in found if not self._is_stored(one) and not self._uses_other_field(one)]
             if relevant:
                 always_runs = isinstance(statement, (ast.Assign, ast.AnnAssign, ast.Expr, ast.Return))
@@ -76,8 +81,8 @@ class ReplacedField:
         if isinstance(user, ast.Call) and user.func is attribute:
             return False
 
-        declared = getattr(self._cls, attribute.attr, None)
-        getter = _syntax_of_own(declared.fget) if isinstance(declared, property) else None
+        declared = inspect.getattr_static(self._cls, attribute.attr, None)
+        getter = _syntax_of_own(declared.fget) if is_a(declared, property) else None
         return getter is None or not _reads(getter, self._name)
 
     def _changes(self, record: ast.AST) -> bool:

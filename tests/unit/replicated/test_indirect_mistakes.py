@@ -265,6 +265,22 @@ def test_a_general_annotation_does_not_hide_the_method_of_a_record(load: Load, i
     assert "Desk.run calls time.time()" in problem
 
 
+def test_a_base_class_does_not_stand_for_one_of_several_subclasses(load: Load) -> None:
+    sibling = "class Fixed(Base):\n    def touch(self):\n        self.at = 1\ndef touch_all("
+    assert problems_in(load, SESSIONS, "touch_all([Fixed()])", {"ITEM": "Base", "def touch_all(": sibling}) == []
+
+
+def test_the_search_runs_no_descriptor_of_a_record(load: Load) -> None:
+    stamped = (
+        "import dataclasses\nclass Label:\n    def __get__(self, record, cls):\n        return vars(record)['at']\n"
+        "@dataclass\nclass Stamped:\n    at: float = dataclasses.field(default_factory=time.time)\n    label = Label()\n"
+        "def touch_all("
+    )
+    body = "made = Stamped()\nlabel = made.label\nmade.at = 1\ntouch_all(self.sessions)"
+    (problem,) = problems_in(load, SESSIONS, body, {"ITEM": "Session", "def touch_all(": stamped})
+    assert "Desk.run calls time.time()" in problem
+
+
 # ---- handlers --------------------------------------------------------------------------------------------------------
 
 HANDLERS = """
