@@ -106,7 +106,10 @@ class BlockingJob(Generic[V]):
         return self._run("dead_letter()", lambda job: job.dead_letter(reason))
 
     def renew(self, lease: Duration | None = None) -> bool:
-        """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
+        """Restarts the lease, with a new length if you give one. Returns False if it had expired.
+
+        See `Job.renew` for details.
+        """
         return self._run("renew()", lambda job: job.renew(lease))
 
     def release(self) -> None:

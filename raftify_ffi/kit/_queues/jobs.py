@@ -136,7 +136,10 @@ class Job(Generic[V]):
             return await part.call(command, *job, reason[:MAX_FREE_REASON_CHARS], *arguments)
 
     async def renew(self, lease: Duration | None = None) -> bool:
-        """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
+        """Restarts the lease, with a new length if you give one. Returns False if it had expired.
+
+        If the cluster stalls during the call, `lost` may count with the shorter length until the next renewal.
+        """
         if lease is not None and (length := lease_of(lease)) != self._renewal.ttl:
             if self._guard is not None:  # a native renewal with the old length might be applied later
                 raise InvalidArgument(
