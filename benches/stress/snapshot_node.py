@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftify_ffi import Config, Raft, Replicated, Verification, command, kit, query
+from raftify_ffi import Config, Raft, Replicated, Table, Verification, command, kit, query
 
 ENTRIES_PER_COMMAND = 10_000
 LARGE_VALUE_BYTES = 20 << 20
@@ -62,6 +62,7 @@ class Shapes(Replicated):
     accounts: dict[str, Account]
     carts: dict[int, Cart]
     ledger: Ledger
+    rows: Table[str, Account]
     queues: kit.Queues
     dicts: kit.Dicts
     #: Its name sorts last, so a comparison reaches it last.
@@ -70,7 +71,7 @@ class Shapes(Replicated):
     def __init__(self) -> None:
         self.calls, self.members, self.events, self.queues = 0, set(), [], kit.Queues()
         self.numbers, self.prices, self.tenants, self.blobs, self.accounts, self.carts = {}, {}, {}, {}, {}, {}
-        self.ledger, self.dicts, self.writer = Ledger({}), kit.Dicts(), 0
+        self.ledger, self.rows, self.dicts, self.writer = Ledger({}), Table(), kit.Dicts(), 0
 
     @command
     def drift(self) -> None:
@@ -104,6 +105,8 @@ class Shapes(Replicated):
                     self.events.append((n, "login"))
                 case "large among small":
                     self.blobs[n] = b"%8d" % n * (LARGE_VALUE_BYTES // 8 if n % 400_000 == 5000 else 2)
+                case "table":
+                    self.rows[f"user:{n}"] = Account(f"name {n}", n, [])
                 case "kit queue":
                     self.queues.put("mail", b"%20d" % n)
                 case "delayed kit jobs":

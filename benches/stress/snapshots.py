@@ -27,6 +27,7 @@ IMMUTABLE = (
     "set",
     "list",
     "large among small",
+    "table",
     "kit dict",
     "kit queue",
     "delayed kit jobs",
