@@ -28,8 +28,12 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
 async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit: float | None) -> float | None:
     """Waits while the leader is about to activate the format that a version needs. Returns the remaining timeout."""
     begun = time.monotonic()
-    left = limit
-    while left != 0:
+    if not caller.has_state:
+        await caller.caught_up(limit)
+
+    # No format precedes the initial state, which may be waiting for this version.
+    left = remaining(limit, begun)
+    while left != 0 and caller.has_state:
         status = await wait_for_conditions(caller, left, ready=True)
         version_is_active = status.versions is not None and status.versions.in_force >= version
         format = status.format

@@ -85,6 +85,10 @@ class ClassCaller(NodeCaller):
     async def wait_for_whole_state(self) -> None:
         await self._machine.activation.wait_for_whole_state()
 
+    @property
+    def has_state(self) -> bool:
+        return self._machine.has_begun
+
     async def check_activation(self, version: int, timeout: Timeout, default: float) -> Timeout:
         _, timeout = await self.opened(timeout, default)
         return await check_activation(self, version, timeout, default)

@@ -6,12 +6,14 @@ import ast
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
+from unittest.mock import AsyncMock, patch
 from zoneinfo import ZoneInfo
 
 import pytest
 
 import raftify_ffi
 from raftify_ffi import Datastore, Raft, Replicated, Timed
+from raftify_ffi._node.classes import maintenance
 from raftify_ffi._replicated import formats
 from raftify_ffi._replicated.formats import (
     CLASS_FORMAT,
@@ -22,7 +24,7 @@ from raftify_ffi._replicated.machine import machine
 from raftify_ffi._replicated.versions.requested_format import requested_format
 from raftify_ffi.kit import SharedState
 from support.harness import free_addrs, quick_config
-from support.polling import TIMEOUT
+from support.polling import TIMEOUT, until
 from support.replicated.requested_format import NEXT, Changes, Plain
 
 #: Behaviours that are not worth the ability to roll back, so that only some classes get them.
@@ -81,12 +83,24 @@ async def test_an_upgrade_with_times_raises_the_format_only_if_it_is_still_to_co
 ) -> None:
     (addr,) = free_addrs(1)
     async with Raft.build(1, addr, first(), quick_config(tmp_path), peers={1: addr}) as raft:
+        await raft.wait_for(ready=True, timeout=TIMEOUT)
         await raft.verify(timeout=TIMEOUT)
         assert raft.status.format.active == 2
     async with Raft.build(1, addr, DatedDiary(), quick_config(tmp_path)) as raft:
         await raft.set_version(2, timeout=TIMEOUT)
         await raft.verify(timeout=TIMEOUT)
         assert (raft.status.format.active, raft.status.versions.refused) == (expected, False)
+
+
+async def test_a_version_can_be_activated_before_there_is_a_state(tmp_path: Path) -> None:
+    (addr,) = free_addrs(1)
+    with patch.object(maintenance, "propose_initial_state", AsyncMock()):
+        async with Raft.build(1, addr, Diary(), quick_config(tmp_path), peers={1: addr}) as raft:
+            await until(lambda: raft.status.cluster)
+
+    async with Raft.build(1, addr, DatedDiary(), quick_config(tmp_path)) as raft:
+        await raft.set_version(2, timeout=TIMEOUT)
+        assert await raft.read(type) is DatedDiary
 
 
 def compared_formats(path: Path) -> Iterator[int]:
