@@ -32,6 +32,8 @@ class DatastoreServices(ClassServices):
     def __init__(self, access: NodeAccess, machine: DatastoreMachine) -> None:
         super().__init__(access, machine)
         access.node.check_before_ready = self._check_cluster
+        #: The error, with its advice, with which the check of the cluster has stopped the node.
+        self._refusal: WrongDirectory | None = None
 
     async def open(self, directory: Path, check_free: Callable[[Path], None]) -> dict[str, object]:
         """Raises `WrongDirectory` if this release does not fit the directory."""
@@ -53,8 +55,9 @@ class DatastoreServices(ClassServices):
         try:
             self._machine.finish_start()
         except WrongDirectory as error:
-            self._fail(error)
-            raise self._with_advice(error) from None
+            self._refusal = self._refusal or self._with_advice(error)
+            self._fail(self._refusal)
+            raise plain_copy(self._refusal) from None
 
     def explain(self, error: RaftError, fault: BaseException | None) -> RaftError:
         if isinstance(fault, WrongDirectory) and self._machine.is_starting:
@@ -63,7 +66,8 @@ class DatastoreServices(ClassServices):
 
     def _with_advice(self, refusal: WrongDirectory) -> WrongDirectory:
         error = plain_copy(refusal)
-        add_development_advice(error, self._node.directory)
+        if refusal is not self._refusal:
+            add_development_advice(error, self._node.directory)
         return error
 
 

@@ -217,7 +217,9 @@ async def test_a_node_is_refused_for_a_schema_that_it_meets_while_catching_up(tm
         await behind.start(settle=False)
         with pytest.raises(RaftError, match=r"(?s)adds memos and lacks notes.*you can delete"):
             await behind.raft.wait_for(ready=True, timeout=TIMEOUT)
-        await behind.kill(settle=False)
+        assert str(behind.raft._running.applier.fault).count("you can delete") == 1  # a concurrent read reports this
+        await until(behind.raft.is_finished)
+        assert str(behind.raft.status.error).count("you can delete") == 1
 
         releases[behind.id] = FIRST
         await behind.start()
