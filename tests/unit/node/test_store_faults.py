@@ -65,26 +65,28 @@ async def test_a_node_whose_command_was_lost_stops_also_where_a_snapshot_comes_n
 
 
 async def test_queries_in_flight_report_why_the_store_failed(tmp_path: Path) -> None:
-    started, finish = threading.Event(), threading.Event()
+    started, finish = [], threading.Event()
 
     class Reports(Replicated):
         total: int = 0
 
         @query
         def slow(self, number: int) -> int:
-            started.set()
+            started.append(number)
             finish.wait(TIMEOUT)
             return number
 
     async with one_node(tmp_path, Reports()) as raft:
         calls = asyncio.gather(*(raft.call(Reports.slow, number) for number in range(30)), return_exceptions=True)
-        await until(started.is_set)
+        await until(lambda: started)
+        running = started.copy()
         raft._lifecycle.host._store_failed(OSError("the disk is gone"))
         errors = await calls
         finish.set()
 
-    for error in errors:
-        assert isinstance(error, Closed)
+    for number, error in enumerate(errors):
+        # One that had not started may be refused before the node has stopped.
+        assert isinstance(error, Closed if number in running else (Closed, MachineFailed))
         assert "the disk is gone" in str(error)
 
 
