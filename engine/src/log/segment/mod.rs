@@ -36,6 +36,7 @@ mod inspect;
 mod open;
 mod pieces;
 mod pool;
+mod read_buffer;
 mod reader;
 mod replay;
 pub(super) mod salvage;

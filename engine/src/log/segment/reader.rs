@@ -15,6 +15,7 @@ use crate::log::traits::{LogReader, LostFile};
 use crate::sys::open_files::loss_of;
 
 use super::entry_index::EntryLocation;
+use super::read_buffer;
 use super::segment_file::SegmentFile;
 use super::shared::SegmentShared;
 use super::walk::first_claim;
@@ -130,7 +131,7 @@ impl Block {
         if self.slot != file.slot() || at < held.start || at.saturating_add(len) > held.end {
             let wanted = len.max(self.size.min(file.len().saturating_sub(at)));
             self.bytes.clear();
-            self.bytes.resize(usize::try_from(wanted).unwrap_or(usize::MAX), 0);
+            read_buffer::resize(&mut self.bytes, wanted);
             (self.slot, self.at) = (file.slot(), at);
             #[cfg(test)]
             READ.set(READ.get().saturating_add(wanted));

@@ -7,6 +7,7 @@ use crate::log::files::{corrupt, too_new};
 use crate::log::record::Fault;
 
 use super::frame::{self, Claim, Frame, ALIGN, HEADER, MAGIC};
+use super::read_buffer;
 use super::segment_file::SegmentFile;
 
 /// The size of one read in bytes. Checking a block takes about 0.3 ms, and the thread yields between blocks.
@@ -41,7 +42,7 @@ impl<'f> Walk<'f> {
             self.block.drain(..before.unwrap_or(usize::MAX).min(self.block.len()));
             let held = self.block.len();
             self.at = offset;
-            self.block.resize(usize::try_from(wanted).unwrap_or(usize::MAX), 0);
+            read_buffer::resize(&mut self.block, wanted);
             let missing = self.block.get_mut(held..).unwrap_or_default();
             #[cfg(test)]
             READ.set(READ.get().saturating_add(missing.len() as u64));
