@@ -11,7 +11,7 @@ use crate::cluster::ClusterState;
 use crate::config::LogEngine;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::{engine_of, without_remedy, SNAPSHOTS_DIR};
-use crate::log::{find, open_view, outcome_files, Identity, Small, SnapshotMeta, View};
+use crate::log::{find, hex, open_view, outcome_files, Identity, Small, SnapshotMeta, View};
 use crate::snapshots::{begins_as_snapshot, open_backup, SnapshotDir, SnapshotReader};
 use crate::sys::private;
 
@@ -115,7 +115,7 @@ fn head(reader: &mut SnapshotReader) -> Option<String> {
     let length = u32::from_be_bytes(length);
     let mut value = vec![0; usize::try_from(length.saturating_add(5)).ok().filter(|_| length <= HEAD)?];
     fill(reader, &mut value)?;
-    Some(value.iter().fold(String::new(), |text, byte| text + &format!("{byte:02x}")))
+    Some(hex(&value))
 }
 
 /// Fills the buffer from the beginning of the state.
