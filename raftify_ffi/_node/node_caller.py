@@ -97,11 +97,11 @@ class NodeCaller(Caller):
         """Returns a linearizable read. If the initial state comes from the log, it also waits for that."""
         return Read(self._open_node, self.opened, self.state, fn, timeout)
 
-    def caught_up(self, timeout: Timeout = DEFAULT) -> Read[Any, None]:
+    def caught_up(self) -> Read[Any, None]:
         """Returns a read that does not wait for the initial state. Awaiting it returns once this node has applied all
         previously acknowledged writes.
         """
-        return Read(self._open_node, self.opened, self.state, None, timeout)
+        return Read(self._open_node, self.opened, self.state, None, DEFAULT)
 
     async def request(
         self, method: NodeRequest[P], timeout: Timeout, default: float, *args: P.args, **kwargs: P.kwargs
@@ -122,10 +122,9 @@ class NodeCaller(Caller):
     async def snapshot(self, timeout: Timeout) -> SnapshotInfo:
         return SnapshotInfo.from_json(await self.request(NativeNode.snapshot, timeout, _SNAPSHOT_TIMEOUT_S))
 
-    @property
-    def has_state(self) -> bool:
-        """Whether the store has its initial state."""
-        return True
+    async def initial_state_needs_activation(self, limit: float | None) -> bool:
+        """Returns whether the cluster has no state, and gets one only when a newer version is active."""
+        return False
 
     async def check_activation(self, version: int, timeout: Timeout, default: float) -> Timeout:
         """Raises `ApplyError` if the activation is known to go wrong. Returns the remaining timeout."""

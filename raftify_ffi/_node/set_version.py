@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 
 from .._calls.activation import advice_for_failed_upgrade
+from .._errors import Closed, NotLeader
 from .._ffi.node import NativeNode
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.store_interface import Store
@@ -28,12 +30,12 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
 async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit: float | None) -> float | None:
     """Waits while the leader is about to activate the format that a version needs. Returns the remaining timeout."""
     begun = time.monotonic()
-    if not caller.has_state:
-        await caller.caught_up(limit)
+    with suppress(Closed, NotLeader):  # the wait for readiness handles a stopped node and a canary
+        if await caller.initial_state_needs_activation(limit):
+            return remaining(limit, begun)  # no format precedes that state
 
-    # No format precedes the initial state, which may be waiting for this version.
     left = remaining(limit, begun)
-    while left != 0 and caller.has_state:
+    while left != 0:
         status = await wait_for_conditions(caller, left, ready=True)
         version_is_active = status.versions is not None and status.versions.in_force >= version
         format = status.format

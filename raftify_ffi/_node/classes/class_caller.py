@@ -85,9 +85,19 @@ class ClassCaller(NodeCaller):
     async def wait_for_whole_state(self) -> None:
         await self._machine.activation.wait_for_whole_state()
 
-    @property
-    def has_state(self) -> bool:
-        return self._machine.has_begun
+    async def initial_state_needs_activation(self, limit: float | None) -> bool:
+        machine = self._machine
+        begun = time.monotonic()
+        while not machine.has_begun and (left := remaining(limit, begun)) != 0:
+            # The state may be in entries that this node has yet to apply. This read does not wait for a missing one.
+            if await super().read(lambda _: machine.has_begun, left):
+                break
+
+            status = await self.status()
+            if status.cluster is not None:  # the entry that sets the cluster's id sets its first version too
+                return status.versions is not None and status.versions.in_force < machine.interface.version
+            await asyncio.sleep(min(self.config.tick_interval, 1.0 if left is None else left))
+        return False
 
     async def check_activation(self, version: int, timeout: Timeout, default: float) -> Timeout:
         _, timeout = await self.opened(timeout, default)

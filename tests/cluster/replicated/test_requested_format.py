@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
@@ -12,7 +13,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import raftify_ffi
-from raftify_ffi import Datastore, Raft, Replicated, Timed
+from raftify_ffi import Datastore, Raft, RaftTimeout, Replicated, Timed
 from raftify_ffi._node.classes import maintenance
 from raftify_ffi._replicated import formats
 from raftify_ffi._replicated.formats import (
@@ -101,6 +102,34 @@ async def test_a_version_can_be_activated_before_there_is_a_state(tmp_path: Path
     async with Raft.build(1, addr, DatedDiary(), quick_config(tmp_path)) as raft:
         await raft.set_version(2, timeout=TIMEOUT)
         assert await raft.read(type) is DatedDiary
+
+
+async def test_the_version_of_a_new_cluster_can_be_set_from_another_loop(tmp_path: Path) -> None:
+    (addr,) = free_addrs(1)
+    async with Raft.build(1, addr, DatedDiary(), quick_config(tmp_path), peers={1: addr}) as raft:
+        await asyncio.to_thread(lambda: asyncio.run(raft.set_version(2, timeout=TIMEOUT)))
+        assert raft.status.versions.in_force == 2
+
+
+async def test_setting_the_version_of_a_new_cluster_waits_for_its_state(tmp_path: Path) -> None:
+    propose = maintenance.propose_initial_state
+    may_propose = asyncio.Event()
+
+    async def propose_later(*arguments):
+        await may_propose.wait()
+        await propose(*arguments)
+
+    (addr,) = free_addrs(1)
+    with patch.object(maintenance, "propose_initial_state", propose_later):
+        async with Raft.build(1, addr, DatedDiary(), quick_config(tmp_path), peers={1: addr}) as raft:
+            try:
+                with pytest.raises(RaftTimeout):
+                    await raft.set_version(2, timeout=1)
+            finally:
+                may_propose.set()
+
+            await raft.set_version(2, timeout=TIMEOUT)
+            assert raft.stale_read(type) is DatedDiary
 
 
 def compared_formats(path: Path) -> Iterator[int]:
