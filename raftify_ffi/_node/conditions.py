@@ -59,7 +59,7 @@ async def wait_for_conditions(
             )
 
         # The engine's internal entries are applied without an event, so poll the status once per tick.
-        await node.progressed(min(caller.config.tick_interval, 1.0 if left is None else left))
+        await node.progressed(caller.poll_interval(left))
 
 
 async def _wait_until_ready(caller: NodeCaller, node: RunningNode, limit: float | None, begun: float) -> None:
@@ -68,20 +68,19 @@ async def _wait_until_ready(caller: NodeCaller, node: RunningNode, limit: float 
             await caller.read(None, remaining(limit, begun))
         except RaftTimeout as error:
             if not node.is_ready():  # the node's own check began earlier, and may have ended meanwhile
-                raise _not_ready(node, limit, error) from error
+                raise not_ready_error(node, limit, error) from error
         except NotLeader as error:
             # Only a canary rejects a read like this. It stays up, because it votes, and may be healed (S48).
-            left = remaining(limit, begun)
-            await asyncio.sleep(min(caller.config.tick_interval, 1.0 if left is None else left))
+            await asyncio.sleep(caller.poll_interval(remaining(limit, begun)))
             if remaining(limit, begun) == 0:
-                raise _not_ready(node, limit, RaftTimeout(str(error))) from error
+                raise not_ready_error(node, limit, RaftTimeout(str(error))) from error
             continue
 
         node.note_caught_up()
         return
 
 
-def _not_ready(node: RunningNode, limit: float | None, error: RaftTimeout) -> RaftTimeout:
+def not_ready_error(node: RunningNode, limit: float | None, error: RaftTimeout) -> RaftTimeout:
     """Returns the error for a node that was not ready in time, including its progress."""
     status = node.status()
     if node.has_invalid_state():

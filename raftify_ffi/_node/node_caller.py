@@ -93,6 +93,10 @@ class NodeCaller(Caller):
             timeout = await node.opened(timeout, self.default_timeout if default is None else default)
         return node, timeout
 
+    def poll_interval(self, left: float | None) -> float:
+        """Returns the pause between two checks of the status, in a wait that has `left` seconds."""
+        return min(self.config.tick_interval, 1.0 if left is None else left)
+
     def read(self, fn: Callable[[Any], Any] | None, timeout: Timeout) -> Read[Any, Any]:
         """Returns a linearizable read. If the initial state comes from the log, it also waits for that."""
         return Read(self._open_node, self.opened, self.state, fn, timeout)

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
 
 from .._calls.activation import advice_for_failed_upgrade
-from .._errors import Closed, NotLeader
+from .._errors import Closed, NotLeader, RaftTimeout
 from .._ffi.node import NativeNode
 from .._ffi.timeouts import Timeout, remaining, seconds
 from .._model.store_interface import Store
-from .conditions import wait_for_conditions
+from .conditions import not_ready_error, wait_for_conditions
 from .node_caller import NodeCaller
 
 
@@ -30,9 +29,14 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
 async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit: float | None) -> float | None:
     """Waits while the leader is about to activate the format that a version needs. Returns the remaining timeout."""
     begun = time.monotonic()
-    with suppress(Closed, NotLeader):  # the wait for readiness handles a stopped node and a canary
-        if await caller.initial_state_needs_activation(limit):
+    node, _ = await caller.opened(limit)
+    try:
+        if await caller.initial_state_needs_activation(remaining(limit, begun)):
             return remaining(limit, begun)  # no format precedes that state
+    except (Closed, NotLeader):
+        pass  # the wait for readiness handles a stopped node and a canary
+    except RaftTimeout as error:
+        raise not_ready_error(node, limit, error) from error
 
     left = remaining(limit, begun)
     while left != 0:

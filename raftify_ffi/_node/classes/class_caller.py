@@ -96,7 +96,7 @@ class ClassCaller(NodeCaller):
             status = await self.status()
             if status.cluster is not None:  # the entry that sets the cluster's id sets its first version too
                 return status.versions is not None and status.versions.in_force < machine.interface.version
-            await asyncio.sleep(min(self.config.tick_interval, 1.0 if left is None else left))
+            await asyncio.sleep(self.poll_interval(left))
         return False
 
     async def check_activation(self, version: int, timeout: Timeout, default: float) -> Timeout:
