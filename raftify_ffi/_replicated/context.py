@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._errors import InvalidArgument
-from .formats import NEWEST_FORMAT
+from .formats import NEWEST_FORMAT, WORKER_THREAD_FORMAT
 from .index_gaps import IndexGap
 from .random import EntryRandom
 
@@ -80,6 +80,10 @@ class Moment:
         """Returns whether this thread is running a command in one of these library formats."""
         return self._format in formats and self._entry is not None and not RUNNING.asks
 
+    def _running_format(self) -> int:
+        """Returns the library format for code that uses the object, also on a thread that a command has started."""
+        return RUNNING.format or self._format
+
     def _changes(self, query: str, *arguments: object) -> None:
         """Reports that the command changes the result of this query of its part. The argument `...` stands for any."""
         if self._changed is not None:
@@ -140,6 +144,8 @@ class _Running(threading.local):
     keeps_rows_in: int | None = None
     #: The library format of the running command or activation, or else 0.
     format: int = 0
+    #: Whether a node has started on this thread.
+    has_node: bool = False
     #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
     assigned_tables: Any = None
     #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
@@ -152,11 +158,16 @@ RUNNING: Final = _Running()
 
 
 def running_format() -> int:
-    """Returns the library format of the running command or activation, or else the newest one.
+    """Returns the library format for tables, and for objects without a node, which do not know a cluster's format.
 
-    It also holds for an object that a command creates for its own use, whose `Moment` does not know the cluster's format.
+    It is that of the running command or activation. Outside one, it is the newest, unless the thread may be working for a
+    command. That must not depend on whether a command is running, or other threads would change their behaviour under load.
     """
-    return RUNNING.format or NEWEST_FORMAT
+    if RUNNING.format:
+        return RUNNING.format
+
+    is_worker = not (RUNNING.asks or RUNNING.has_node or threading.current_thread() is threading.main_thread())
+    return WORKER_THREAD_FORMAT if is_worker else NEWEST_FORMAT
 
 
 def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
@@ -168,10 +179,9 @@ def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
         RUNNING.changes = changes
 
 
-def without_node(function: Callable[..., T], *arguments: Any) -> T:
-    """Calls a method of an object that has no node. It stores rows as a new cluster would, unless a command calls it."""
-    outer = RUNNING.format
-    RUNNING.format = outer or NEWEST_FORMAT
+def in_format(format: int, function: Callable[..., T], *arguments: Any) -> T:
+    """Calls a function, which uses tables and alarms as a command in that library format would."""
+    outer, RUNNING.format = RUNNING.format, format
     try:
         return function(*arguments)
     finally:
@@ -204,6 +214,9 @@ class MomentAlone(Moment):
 
     __slots__ = ()
 
+    def _running_format(self) -> int:
+        return running_format()
+
     def _bound(self, function: Callable[..., Any], state: Any) -> Callable[..., Any]:
         method = function.__get__(state)
         if self._entry is not None:
@@ -215,7 +228,7 @@ class MomentAlone(Moment):
             self.index, self.now, self._entry = self.index + 1, max(self.now, time.time()), b""
             before, RUNNING.moment = RUNNING.moment, self
             try:
-                return without_node(state.__raftify_call__, function, arguments, named)
+                return in_format(running_format(), state.__raftify_call__, function, arguments, named)
             finally:
                 self._entry, RUNNING.moment = None, before
 

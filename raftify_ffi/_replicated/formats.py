@@ -22,6 +22,9 @@ CLASS_FORMAT: Final = 2
 SQL_FORMAT: Final = 3
 #: The newest format that this release supports.
 NEWEST_FORMAT: Final = 9
+#: The format of a thread that may be working for a command, but cannot know that command's format. Old entries replay by
+#: it, so never change it.
+WORKER_THREAD_FORMAT: Final = 8
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.

@@ -99,8 +99,7 @@ class Alarms(Replicated):
         self._set(name, seconds)
 
     def _reject_nan(self, name: str, seconds: Duration) -> None:
-        # A thread that a command starts has no `RUNNING.format`.
-        if seconds != seconds and (RUNNING.format or self.raft._format) >= NAN_ALARM_FORMAT:
+        if seconds != seconds and self.raft._running_format() >= NAN_ALARM_FORMAT:
             raise ValueError(f"nan is not a valid duration for the alarm {name!r}; use {DURATION_FORMS}")
 
     def _set(self, name: str, seconds: Duration) -> None:

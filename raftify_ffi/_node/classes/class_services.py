@@ -10,6 +10,7 @@ from ..._apply.applier import Applier
 from ..._errors import Closed, NotLeader, RaftError, WrongDirectory
 from ..._ffi.node import NativeNode
 from ..._ffi.node_status import NativeStatus
+from ..._replicated.api.classes import RUNNING
 from ..._replicated.api.nodes import Machine
 from ..leadership import Member
 from ..node_caller import NodeCaller
@@ -57,6 +58,7 @@ class ClassServices(StoreServices):
         return settings
 
     def attach(self, native: NativeNode, status: NativeStatus) -> None:
+        RUNNING.has_node = True
         node, machine = self._node, self._machine
         last_index = max(status.held_index, status.snapshot_index)
         host = self._host_class(node, native, machine, self._checks, self._reports, last_index)

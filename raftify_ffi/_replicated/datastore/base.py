@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from ..._errors import InvalidArgument
 from ..codec.any_as_json import with_any_as_json
-from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone
+from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone, in_format
 from ..definition.atomic_classes import advice_for_mutable, derives_from_kit, is_alarms
 from ..definition.class_rules import ClassRules
 from ..definition.layout import Layout
@@ -151,6 +151,10 @@ class Datastore(Replicated, atomic=True):
         if keywords.get("atomic"):  # a converted class may have kept `atomic=Since(2)`
             keywords["atomic"] = True
         super().__init_subclass__(**keywords)
+
+    def __raftify_call__(self, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        """No datastore has run in an older format, so a direct call behaves the same on every thread."""
+        return in_format(DATASTORE_FORMAT, super().__raftify_call__, function, arguments, named)
 
     if not TYPE_CHECKING:  # hidden because type checkers would accept any arguments and attributes
 

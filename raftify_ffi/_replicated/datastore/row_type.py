@@ -21,8 +21,9 @@ from ..codec.rows import encode_with_zones, unconstrained_decoder
 from ..codec.stepwise import Steps
 from ..codec.type_info import all_types, constraints
 from ..codec.values import Codec
-from ..context import RUNNING, outside_transaction, without_node
+from ..context import RUNNING, in_format, outside_transaction
 from ..definition.layout import Layout
+from ..formats import DATASTORE_FORMAT
 from ..table.field import TableBackedMapping, TableType
 from ..table.index_markers import Index
 from ..table.typed import Table
@@ -51,6 +52,7 @@ class RowType(TableType):
         if len(arguments := typing.get_args(annotation)) == 2:
             annotation = typing.get_origin(annotation)[arguments[0], with_any_as_json(arguments[1])]
         super().__init__(where, annotation)
+        self.had_strict_bounds = False
         self.row = row = self._value
         #: The type as the class declares it.
         self.own = self
@@ -67,7 +69,7 @@ class RowType(TableType):
 
         self._encode = DatastoreRowEncoder(row).encode
         if self.has_times:
-            self._encode = functools.partial(without_node, self._encode)
+            self._encode = functools.partial(in_format, DATASTORE_FORMAT, self._encode)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return RowType, (self.where, self._written, self._place), self.indexes and self.indexes.markers

@@ -24,9 +24,10 @@ from ..codec.lossless import is_lossless
 from ..codec.records import class_of
 from ..codec.rows import RowEncoder
 from ..codec.type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, annotation_of, bare
-from ..context import without_node
+from ..context import in_format
 from ..definition.layout import Layout
 from ..definition.replicated import layout_of
+from ..formats import DATASTORE_FORMAT
 
 TABLE: Final = "Table"
 NONE: Final = "None"
@@ -189,7 +190,7 @@ class _Describer:
             return msgpack.encode(default)
         try:
             encode = RowEncoder(analyze_type(with_any_as_json(annotation_of(info)))).encode
-            return bytes(without_node(encode, default))
+            return bytes(in_format(DATASTORE_FORMAT, encode, default))
         except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
             return None
 

@@ -111,11 +111,18 @@ class ArgumentCodec:
         if not self._all_scalars:
             data = self._lossless.encode(call) or self._convert(call)
             if self._patterns is not None:
-                self._patterns.check(data)
+                self._check_sent_patterns(self._patterns, data)
             return data
         data = self._encode(call)
         self._decode(data)
         return data
+
+    def _check_sent_patterns(self, patterns: PatternCheck, data: bytes) -> None:
+        is_in_older_command = 0 < RUNNING.format < LINEAR_PATTERN_FORMAT  # which calls an object without a node
+        if not is_in_older_command:
+            patterns.check(data)
+        elif not patterns.passes_with_re(data):
+            self._decode_backtracking(data)
 
     def _convert(self, call: Any) -> bytes:
         """Converts the arguments to their declared types. Raises if one of them would lose data."""
@@ -166,7 +173,7 @@ class ArgumentCodec:
 
     def _decode_with_patterns(self, data: bytes | memoryview | msgspec.Raw, state: Any) -> Any:
         assert self._patterns is not None
-        if state.__dict__[RESERVED_ATTRIBUTE]._format < LINEAR_PATTERN_FORMAT and not RUNNING.asks:
+        if state.__dict__[RESERVED_ATTRIBUTE]._running_format() < LINEAR_PATTERN_FORMAT and not RUNNING.asks:
             # Callers do not know the format, and send valid strings that `re` would never finish with.
             return self._decode(data) if self._patterns.passes_with_re(data) else self._decode_backtracking(data)
 

@@ -11,9 +11,9 @@ from .byte_table import end_of_prefix
 from .field import TableType
 
 _SHORT_BOUND_ADVICE: Final = (
-    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound; "
-    "pass a whole key or prefix=, or upgrade raftify_ffi on every member and then deploy a new version of the class, "
-    "such as one that marks this command with changed="
+    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound, and a worker thread cannot "
+    "use one; pass a whole key or prefix=. To get that format, upgrade raftify_ffi on every member and then deploy a new "
+    "version of the class, such as one that marks this command with changed="
 )
 
 

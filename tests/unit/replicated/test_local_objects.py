@@ -1,22 +1,34 @@
-"""An object that a command creates for its own use follows that command's library format, so old entries replay."""
+"""An object that a command creates for its own use follows that command's library format, so old entries replay.
+
+A worker thread cannot know the format, so it always follows format 8.
+"""
 
 import math
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from typing import Generic, TypeVar
 from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, Field
 
-from raftify_ffi import Replicated, Table, Timed, command
+from raftify_ffi import Datastore, InvalidArgument, Replicated, Table, Timed, command
+from support.polling import TIMEOUT
 from support.replicated.replica import Replica
 
 T = TypeVar("T")
+BERLIN = datetime(2027, 1, 1, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
 class Page(BaseModel, Generic[T]):
     model_config = ConfigDict(frozen=True)
     item: T
+
+
+class Signup(BaseModel):
+    #: Format 9 does not check this pattern.
+    team: str = Field(pattern=r"^(?i:[a-z]+-?)+$")
 
 
 class Scratch(Timed, atomic=True):
@@ -30,7 +42,7 @@ class Scratch(Timed, atomic=True):
         self.times = Table()
 
     def on_alarm(self, name: str) -> None:
-        pass
+        self.times[1] = BERLIN
 
     @command
     def short_bound(self) -> str:
@@ -38,7 +50,7 @@ class Scratch(Timed, atomic=True):
 
     @command
     def named_zone(self) -> str:
-        self.times[1] = datetime(2027, 1, 1, tzinfo=ZoneInfo("Europe/Berlin"))
+        self.times[1] = BERLIN
         return "stored"
 
     @command
@@ -51,37 +63,107 @@ class Scratch(Timed, atomic=True):
         self.page = Page(item="a")
         return "assigned"
 
+    @command
+    def sign_up(self, signup: Signup) -> str:
+        return signup.team
+
+
+class ScratchStore(Datastore, Scratch):
+    pass
+
+
+#: Each use of an object, with its outcomes in the formats 8 and 9.
+USES = {
+    "short bound": (lambda one: one.short_bound(), "TypeError", "[]"),
+    "short bound outside a command": (lambda one: list(one.totals.scan(("a",))), "TypeError", "[]"),
+    "named zone": (lambda one: one.named_zone(), "stored UTC+01:00", "stored Europe/Berlin"),
+    "named zone in on_alarm": (lambda one: one.on_alarm("bell"), "None UTC+01:00", "None Europe/Berlin"),
+    "nan alarm": (lambda one: one.nan_alarm(), "set", "ValueError"),
+    "nan alarm outside a command": (lambda one: one.alarms.set("bell", math.nan), "None", "ValueError"),
+    "generic model": (lambda one: one.generic_model(), "TypeError", "assigned"),
+    "slow pattern": (lambda one: one.sign_up(Signup.model_construct(team="!")), "InvalidArgument", "!"),
+}
+each_use = pytest.mark.parametrize("name", USES)
+
+
+def outcome(name, cls=Scratch):
+    use, _, _ = USES[name]
+    scratch = cls()
+    try:
+        result = use(scratch)
+    except (InvalidArgument, TypeError, ValueError) as error:
+        return type(error).__name__
+    return " ".join([str(result), *(str(one.tzinfo) for one in scratch.times.values())])
+
+
+def on_worker(function, *arguments):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *arguments).result()
+
 
 class Host(Replicated):
-    """Its own fields do not depend on the format."""
+    totals: Table[tuple[str, int], int]
+
+    def __init__(self) -> None:
+        self.totals = Table()
 
     @command
     def run(self, name: str) -> str:
-        scratch = Scratch()
-        try:
-            result = getattr(scratch, name)()
-        except (TypeError, ValueError) as error:
-            return type(error).__name__
-        return " ".join([result, *(str(one.tzinfo) for one in scratch.times.values())])
+        return outcome(name)
+
+    @command
+    def run_on_worker(self, name: str) -> str:
+        return on_worker(outcome, name)
 
     @command
     def scan(self) -> str:
         return str(list(Scratch().totals.scan(("a",))))
 
+    @command
+    def scan_on_worker(self) -> str:
+        return str(on_worker(lambda: list(self.totals.scan(("a",)))))
 
-@pytest.mark.parametrize(
-    ("name", "in_format_8", "in_format_9"),
-    [
-        ("short_bound", "TypeError", "[]"),
-        ("named_zone", "stored UTC+01:00", "stored Europe/Berlin"),
-        ("nan_alarm", "set", "ValueError"),
-        ("generic_model", "TypeError", "assigned"),
-    ],
-)
-def test_a_command_of_a_local_object_has_the_outcome_of_the_entrys_format(name, in_format_8, in_format_9):
+
+@each_use
+def test_a_local_object_has_the_outcome_of_the_entrys_format(name):
+    _, in_format_8, in_format_9 = USES[name]
     assert Replica(Host, format=2).call(Host.run, name) == in_format_8
     assert Replica(Host, format=8).call(Host.run, name) == in_format_8
     assert Replica(Host, format=9).call(Host.run, name) == in_format_9
+
+
+@each_use
+@pytest.mark.parametrize("format", [2, 8, 9])
+def test_a_commands_worker_thread_has_the_outcome_of_format_8(name, format):
+    _, in_format_8, _ = USES[name]
+    assert Replica(Host, format=format).call(Host.run_on_worker, name) == in_format_8
+
+
+@each_use
+def test_a_direct_call_has_the_newest_format_while_another_thread_runs_an_older_command(name):
+    has_started, may_end = threading.Event(), threading.Event()
+
+    class Busy(Replicated):
+        @command
+        def wait(self) -> None:
+            has_started.set()
+            may_end.wait(TIMEOUT)
+
+    _, _, in_format_9 = USES[name]
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(lambda: Replica(Busy, format=8).call(Busy.wait))
+        assert has_started.wait(TIMEOUT)
+        try:
+            assert outcome(name) == in_format_9
+        finally:
+            may_end.set()
+        running.result()
+
+
+@pytest.mark.parametrize("name", [name for name in USES if name != "nan alarm outside a command"])
+def test_a_datastore_has_the_newest_format_on_a_worker_thread(name):
+    _, _, in_format_9 = USES[name]
+    assert on_worker(outcome, name, ScratchStore) == outcome(name, ScratchStore) == in_format_9
 
 
 def test_a_local_table_rejects_a_shorter_bound_only_in_an_older_entry():
@@ -89,5 +171,12 @@ def test_a_local_table_rejects_a_shorter_bound_only_in_an_older_entry():
         Replica(Host, format=8).call(Host.scan)
     assert str(raised.value) == "invalid key for Scratch.totals: expected a tuple of 2 items, got 1 items"
 
-    assert list(Scratch().totals.scan(("a",))) == []
     assert Replica(Host, format=9).call(Host.scan) == "[]"
+
+
+@pytest.mark.parametrize("format", [8, 9])
+def test_a_table_of_the_state_rejects_a_shorter_bound_on_a_worker_thread(format):
+    with pytest.raises(TypeError) as raised:
+        Replica(Host, format=format).call(Host.scan_on_worker)
+    assert str(raised.value) == "invalid key for Host.totals: expected a tuple of 2 items, got 1 items"
+    assert "a worker thread cannot use one" in str(raised.value.__cause__)
