@@ -33,8 +33,13 @@ async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit:
     try:
         if await caller.initial_state_needs_activation(remaining(limit, begun)):
             return remaining(limit, begun)  # no format precedes that state
-    except (Closed, NotLeader):
-        pass  # the wait for readiness handles a stopped node and a canary
+    except NotLeader:
+        pass  # the wait for readiness handles a canary
+    except Closed as error:
+        if (
+            error.retryable
+        ):  # that wait also explains a stopped node, but would not say that another member can take the call
+            raise
     except RaftTimeout as error:
         raise not_ready_error(node, limit, error) from error
 

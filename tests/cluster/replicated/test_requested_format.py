@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import raftify_ffi
-from raftify_ffi import Datastore, Raft, RaftTimeout, Replicated, Timed
+from raftify_ffi import Closed, Datastore, Raft, RaftTimeout, Replicated, Timed
 from raftify_ffi._node.classes import maintenance
 from raftify_ffi._replicated import formats
 from raftify_ffi._replicated.formats import (
@@ -137,6 +137,18 @@ async def test_a_timeout_of_set_version_says_what_the_node_waits_for(tmp_path: P
     async with Raft.build(1, peers[1], DatedDiary(), quick_config(tmp_path), peers=peers) as raft:
         with pytest.raises(RaftTimeout, match=r"node 1 was not ready within 0\.5 s: .* a majority of the voters"):
             await raft.set_version(2, timeout=0.5)
+
+
+async def test_set_version_can_be_retried_elsewhere_if_the_node_closes_during_its_wait(tmp_path: Path) -> None:
+    peers = dict(enumerate(free_addrs(3), 1))
+    async with Raft.build(1, peers[1], DatedDiary(), quick_config(tmp_path), peers=peers) as raft:
+        waiting = asyncio.create_task(raft.set_version(2, timeout=None))
+        with pytest.raises(RaftTimeout):
+            await raft.set_version(2, timeout=0.2)  # meanwhile, the first call reaches the engine
+
+    with pytest.raises(Closed, match="use another member") as raised:
+        await waiting
+    assert raised.value.retryable
 
 
 def compared_formats(path: Path) -> Iterator[int]:
