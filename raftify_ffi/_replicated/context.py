@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._errors import InvalidArgument
-from .formats import NEWEST_FORMAT, WORKER_THREAD_FORMAT
+from .formats import NEWEST_FORMAT, APPLICATION_THREAD_FORMAT
 from .index_gaps import IndexGap
 from .random import EntryRandom
 
@@ -161,13 +161,19 @@ def running_format() -> int:
     """Returns the library format for tables, and for objects without a node, which do not know a cluster's format.
 
     It is that of the running command or activation. Outside one, it is the newest, unless the thread may be working for a
-    command. That must not depend on whether a command is running, or other threads would change their behaviour under load.
+    command.
     """
     if RUNNING.format:
         return RUNNING.format
+    return APPLICATION_THREAD_FORMAT if may_work_for_command() else NEWEST_FORMAT
 
-    is_worker = not (RUNNING.asks or RUNNING.has_node or threading.current_thread() is threading.main_thread())
-    return WORKER_THREAD_FORMAT if is_worker else NEWEST_FORMAT
+
+def may_work_for_command() -> bool:
+    """Whether a command may have passed work to this thread, as it does to those of a pool.
+
+    This ignores whether any command is running. Otherwise unrelated threads would change their behaviour under load.
+    """
+    return not (RUNNING.asks or RUNNING.has_node or threading.current_thread() is threading.main_thread())
 
 
 def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:

@@ -24,7 +24,7 @@ SQL_FORMAT: Final = 3
 NEWEST_FORMAT: Final = 9
 #: The format of a thread that may be working for a command, but cannot know that command's format. Old entries replay by
 #: it, so never change it.
-WORKER_THREAD_FORMAT: Final = 8
+APPLICATION_THREAD_FORMAT: Final = 8
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.

@@ -5,15 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from ..context import running_format
+from ..context import may_work_for_command, running_format
 from ..formats import SHORT_BOUND_FORMAT
 from .byte_table import end_of_prefix
 from .field import TableType
 
 _SHORT_BOUND_ADVICE: Final = (
-    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound, and a worker thread cannot "
-    "use one; pass a whole key or prefix=. To get that format, upgrade raftify_ffi on every member and then deploy a new "
-    "version of the class, such as one that marks this command with changed="
+    f"a command needs library format {SHORT_BOUND_FORMAT} to use a shorter tuple as a bound; "
+    "pass a whole key or prefix=, or upgrade raftify_ffi on every member and then deploy a new version of the class, "
+    "such as one that marks this command with changed="
+)
+_THREAD_ADVICE: Final = (
+    "a table of a deterministic class accepts a shorter tuple as a bound only in a query, on the main thread, or on a "
+    "node's thread; pass a whole key or prefix=, or scan it there"
 )
 
 
@@ -49,8 +53,9 @@ def _encoded_bound(declared: TableType, bound: Any) -> bytes:
         return declared.key.encode(bound) if needs_whole_key else declared.key.encode_bound(bound)
     except TypeError as error:
         # This can be the outcome of a logged command, so its text must not change. The node logs its cause too.
-        advice = TypeError(_SHORT_BOUND_ADVICE) if _is_valid_bound(declared, bound) else None
-        raise TypeError(f"invalid key for {declared.where}: {error}") from advice
+        advice = _THREAD_ADVICE if may_work_for_command() else _SHORT_BOUND_ADVICE
+        cause = TypeError(advice) if _is_valid_bound(declared, bound) else None
+        raise TypeError(f"invalid key for {declared.where}: {error}") from cause
 
 
 def _is_valid_bound(declared: TableType, bound: Any) -> bool:

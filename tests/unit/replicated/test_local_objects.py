@@ -1,6 +1,6 @@
 """An object that a command creates for its own use follows that command's library format, so old entries replay.
 
-A worker thread cannot know the format, so it always follows format 8.
+A thread that the command starts cannot know the format, so it always follows format 8.
 """
 
 import math
@@ -161,7 +161,7 @@ def test_a_direct_call_has_the_newest_format_while_another_thread_runs_an_older_
 
 
 @pytest.mark.parametrize("name", [name for name in USES if name != "nan alarm outside a command"])
-def test_a_datastore_has_the_newest_format_on_a_worker_thread(name):
+def test_a_datastores_tables_and_commands_have_the_newest_format_on_a_worker_thread(name):
     _, _, in_format_9 = USES[name]
     assert on_worker(outcome, name, ScratchStore) == outcome(name, ScratchStore) == in_format_9
 
@@ -179,4 +179,4 @@ def test_a_table_of_the_state_rejects_a_shorter_bound_on_a_worker_thread(format)
     with pytest.raises(TypeError) as raised:
         Replica(Host, format=format).call(Host.scan_on_worker)
     assert str(raised.value) == "invalid key for Host.totals: expected a tuple of 2 items, got 1 items"
-    assert "a worker thread cannot use one" in str(raised.value.__cause__)
+    assert "on the main thread, or on a node's thread" in str(raised.value.__cause__)
