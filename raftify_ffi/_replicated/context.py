@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import sys
 import threading
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._errors import InvalidArgument
-from .formats import NEWEST_FORMAT, APPLICATION_THREAD_FORMAT
+from .formats import APPLICATION_THREAD_FORMAT, NEWEST_FORMAT
 from .index_gaps import IndexGap
 from .random import EntryRandom
 
@@ -144,7 +145,7 @@ class _Running(threading.local):
     keeps_rows_in: int | None = None
     #: The library format of the running command or activation, or else 0.
     format: int = 0
-    #: Whether a node has started on this thread.
+    #: Whether the node of a class has started on this thread.
     has_node: bool = False
     #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
     assigned_tables: Any = None
@@ -169,11 +170,18 @@ def running_format() -> int:
 
 
 def may_work_for_command() -> bool:
-    """Whether a command may have passed work to this thread, as it does to those of a pool.
+    """Whether a command may have passed work to this thread, as it does to the threads or processes of a pool.
 
     This ignores whether any command is running. Otherwise unrelated threads would change their behaviour under load.
     """
-    return not (RUNNING.asks or RUNNING.has_node or threading.current_thread() is threading.main_thread())
+    if RUNNING.asks or RUNNING.has_node:
+        return False
+    if threading.current_thread() is not threading.main_thread():
+        return True
+
+    # A child of multiprocessing has imported it. Any other process may lack it, or still be importing it.
+    parent_process = getattr(sys.modules.get("multiprocessing"), "parent_process", None)
+    return parent_process is not None and parent_process() is not None
 
 
 def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:

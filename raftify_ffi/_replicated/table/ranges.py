@@ -16,8 +16,8 @@ _SHORT_BOUND_ADVICE: Final = (
     "such as one that marks this command with changed="
 )
 _THREAD_ADVICE: Final = (
-    "a table of a deterministic class accepts a shorter tuple as a bound only in a query, on the main thread, or on a "
-    "node's thread; pass a whole key or prefix=, or scan it there"
+    "a table of a deterministic class accepts a shorter tuple as a bound only in a query, on a node's thread, or on the "
+    "main thread of the main process; pass a whole key or prefix=, or scan it there"
 )
 
 

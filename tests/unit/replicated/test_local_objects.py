@@ -179,4 +179,4 @@ def test_a_table_of_the_state_rejects_a_shorter_bound_on_a_worker_thread(format)
     with pytest.raises(TypeError) as raised:
         Replica(Host, format=format).call(Host.scan_on_worker)
     assert str(raised.value) == "invalid key for Host.totals: expected a tuple of 2 items, got 1 items"
-    assert "on the main thread, or on a node's thread" in str(raised.value.__cause__)
+    assert "on a node's thread, or on the main thread" in str(raised.value.__cause__)
