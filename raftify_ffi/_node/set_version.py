@@ -36,9 +36,8 @@ async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit:
     except NotLeader:
         pass  # the wait for readiness handles a canary
     except Closed as error:
-        if (
-            error.retryable
-        ):  # that wait also explains a stopped node, but would not say that another member can take the call
+        # That wait also explains a stopped node, but would not say that another member can take the call.
+        if error.retryable:
             raise
     except RaftTimeout as error:
         raise not_ready_error(node, limit, error) from error
