@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._errors import InvalidArgument
+from .._util.process_hooks import after_fork_in_child
 from .formats import APPLICATION_THREAD_FORMAT, NEWEST_FORMAT
 from .index_gaps import IndexGap
 from .random import EntryRandom
@@ -145,8 +146,10 @@ class _Running(threading.local):
     keeps_rows_in: int | None = None
     #: The library format of the running command or activation, or else 0.
     format: int = 0
-    #: Whether the node of a class has started on this thread.
+    #: Whether the node of a class has started on this thread, or a testing tool runs the class in its place.
     has_node: bool = False
+    #: Whether this thread is the first one of a forked process.
+    is_forked: bool = False
     #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
     assigned_tables: Any = None
     #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
@@ -156,6 +159,16 @@ class _Running(threading.local):
 
 
 RUNNING: Final = _Running()
+
+
+def _forget_forking_thread() -> None:
+    """A pool forks its workers at its first use, which differs between the nodes, so their format must not depend on it."""
+    RUNNING.is_forked, RUNNING.has_node, RUNNING.asks = True, False, False
+    if RUNNING.format:  # with 0, new objects would use the format in the inherited `moment`
+        RUNNING.format = APPLICATION_THREAD_FORMAT
+
+
+after_fork_in_child(_forget_forking_thread)
 
 
 def running_format() -> int:
@@ -176,10 +189,10 @@ def may_work_for_command() -> bool:
     """
     if RUNNING.asks or RUNNING.has_node:
         return False
-    if threading.current_thread() is not threading.main_thread():
+    if RUNNING.is_forked or threading.current_thread() is not threading.main_thread():
         return True
 
-    # A child of multiprocessing has imported it. Any other process may lack it, or still be importing it.
+    # A spawned child of multiprocessing has imported it. Any other process may lack it, or still be importing it.
     parent_process = getattr(sys.modules.get("multiprocessing"), "parent_process", None)
     return parent_process is not None and parent_process() is not None
 

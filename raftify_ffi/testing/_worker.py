@@ -79,11 +79,13 @@ def _load(setup: Setup) -> Callable[[], Any]:
 
 
 def _run(factory: Callable[[], Any], data: bytes) -> msgspec.Struct:
+    from .._replicated.api.classes import RUNNING
     from ._describe import Describe, describe
     from ._replay import replay
     from ._replay_log import ReplayLog, replay_log
     from ._script import Request
 
+    RUNNING.has_node = True  # other forked processes follow an older library format
     request = msgpack.decode(data, type=Request | ReplayLog | Describe)
     if isinstance(request, Describe):
         return asyncio.run(describe(factory, request))
