@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._errors import InvalidConfig
+from .._model.byte_store_task import RUNS_BYTE_STORE
 from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Apply, Batch, Digests, Quota, Store, StoreFacts
 from .._util import introspect
@@ -75,6 +76,7 @@ class ByteStore(Store, Digests, Quota):
             raise _unusable(self.original, f".applied_index() failed: {str(error).rstrip('.')}; {remedy}") from error
 
     def begin_batch(self, batch: Batch) -> Apply:
+        RUNS_BYTE_STORE.set(True)
         apply = self._apply
         if not self.wants_applied:
             return apply
@@ -85,6 +87,7 @@ class ByteStore(Store, Digests, Quota):
         return self._snapshot()
 
     async def restore_chunks(self, chunks: Any) -> None:
+        RUNS_BYTE_STORE.set(True)
         if self._restore_chunks is None:
             done = self._restore(await in_thread(lambda: b"".join(chunks)))
         else:

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._errors import InvalidArgument
-from .._util.process_hooks import after_fork_in_child
+from .._model.byte_store_task import RUNS_BYTE_STORE
+from .._util.process_hooks import after_fork_in_child, is_forked
 from .formats import APPLICATION_THREAD_FORMAT, NEWEST_FORMAT
 from .index_gaps import IndexGap
 from .random import EntryRandom
@@ -148,8 +149,6 @@ class _Running(threading.local):
     format: int = 0
     #: Whether the node of a class has started on this thread, or a testing tool runs the class in its place.
     has_node: bool = False
-    #: Whether this thread is the first one of a forked process.
-    is_forked: bool = False
     #: In an activation's method, this gets what is assigned to tables (`machine/assigned_tables.py`).
     assigned_tables: Any = None
     #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
@@ -163,8 +162,8 @@ RUNNING: Final = _Running()
 
 def _forget_forking_thread() -> None:
     """A pool forks its workers at its first use, which differs between the nodes, so their format must not depend on it."""
-    RUNNING.is_forked, RUNNING.has_node, RUNNING.asks = True, False, False
-    if RUNNING.format:  # with 0, new objects would use the format in the inherited `moment`
+    RUNNING.has_node = False
+    if RUNNING.format or RUNNING.asks:  # the child inherits the rest of that command's or query's context
         RUNNING.format = APPLICATION_THREAD_FORMAT
 
 
@@ -185,11 +184,15 @@ def running_format() -> int:
 def may_work_for_command() -> bool:
     """Whether a command may have passed work to this thread, as it does to the threads or processes of a pool.
 
+    The commands of a byte-level store count as well, because they have no format.
+
     This ignores whether any command is running. Otherwise unrelated threads would change their behaviour under load.
     """
+    if RUNS_BYTE_STORE.get():
+        return True
     if RUNNING.asks or RUNNING.has_node:
         return False
-    if RUNNING.is_forked or threading.current_thread() is not threading.main_thread():
+    if is_forked() or threading.current_thread() is not threading.main_thread():
         return True
 
     # A spawned child of multiprocessing has imported it. Any other process may lack it, or still be importing it.

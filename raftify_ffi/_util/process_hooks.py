@@ -15,6 +15,7 @@ from typing import Final
 
 _exit_handlers: Final = ExitStack()
 _fork_handlers: Final[list[Callable[[], None]]] = []
+_is_forked = False
 
 
 def at_exit(handler: Callable[[], None]) -> None:
@@ -26,7 +27,14 @@ def after_fork_in_child(handler: Callable[[], None]) -> None:
     _fork_handlers.append(handler)
 
 
+def is_forked() -> bool:
+    """Whether this process was forked after the package had been imported."""
+    return _is_forked
+
+
 def _run_fork_handlers() -> None:
+    global _is_forked
+    _is_forked = True
     for handler in _fork_handlers:
         handler()
 

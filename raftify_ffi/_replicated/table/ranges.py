@@ -17,7 +17,7 @@ _SHORT_BOUND_ADVICE: Final = (
 )
 _THREAD_ADVICE: Final = (
     "a table of a deterministic class accepts a shorter tuple as a bound only in a query, on a node's thread, or on the "
-    "main thread of the main process; pass a whole key or prefix=, or scan it there"
+    "main thread of the main process, and not in a byte-level store; pass a whole key or prefix="
 )
 
 

@@ -71,6 +71,8 @@ USES = {
     "generic model": (lambda one: one.generic_model(), "TypeError", "assigned"),
     "slow pattern": (lambda one: one.sign_up(Signup.model_construct(team="!")), "InvalidArgument", "!"),
 }
+IN_FORMAT_8 = {name: in_format_8 for name, (_, in_format_8, _) in USES.items()}
+IN_FORMAT_9 = {name: in_format_9 for name, (_, _, in_format_9) in USES.items()}
 
 
 def outcome(name, cls=Scratch):

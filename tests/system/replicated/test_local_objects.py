@@ -3,6 +3,8 @@
 import json
 import multiprocessing
 import os
+import subprocess
+import sys
 from concurrent.futures import ProcessPoolExecutor
 
 import pytest
@@ -11,12 +13,9 @@ from raftify_ffi import Raft, Replicated, Table, command, query
 from raftify_ffi.testing import check
 from support.harness import free_addrs, quick_config
 from support.replicated.replica import Replica
-from support.state_machines.local_objects import USES, outcomes
+from support.state_machines.local_objects import IN_FORMAT_8, IN_FORMAT_9, outcomes
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-
-IN_FORMAT_8 = {name: in_format_8 for name, (_, in_format_8, _) in USES.items()}
-IN_FORMAT_9 = {name: in_format_9 for name, (_, _, in_format_9) in USES.items()}
 
 
 def outcomes_in_child(method):
@@ -46,6 +45,26 @@ class Host(Replicated):
     @query
     def ask(self, method: str) -> dict[str, str]:
         return outcomes_in_child(method)
+
+    @query
+    def ask_for_mean(self) -> float:
+        with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+            return pool.submit(stored_mean).result()
+
+
+class Means(Replicated):
+    means: Table[int, float]
+
+    def __init__(self) -> None:
+        self.means = Table()
+
+
+def stored_mean():
+    import numpy
+
+    scratch = Means()
+    scratch.means[0] = numpy.mean([1.0, 2.0])
+    return scratch.means[0]
 
 
 class Totals(Replicated):
@@ -78,6 +97,26 @@ async def test_a_child_has_the_same_outcomes_wherever_it_was_forked(method, tmp_
         assert await raft.call(Host.ask, method) == IN_FORMAT_8
         assert await raft.call(Host.run, method) == IN_FORMAT_8
         assert outcomes_in_child(method) == IN_FORMAT_8
+
+
+def test_a_child_has_the_outcomes_of_format_8_if_it_was_forked_before_any_class_was_imported():
+    program = """
+import json, os, raftify_ffi
+if not os.fork():
+    from support.state_machines.local_objects import outcomes
+    print(json.dumps(outcomes()))
+else:
+    os.wait()
+"""
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    output = subprocess.check_output([sys.executable, "-c", program], env=environment, cwd=os.sep)
+    assert json.loads(output) == IN_FORMAT_8
+
+
+async def test_a_querys_forked_child_can_store_numpy_numbers(tmp_path):
+    (addr,) = free_addrs(1)
+    async with Raft.build(1, addr, Host(), quick_config(tmp_path), peers={1: addr}) as raft:
+        assert await raft.call(Host.ask_for_mean) == 1.5
 
 
 def test_the_forks_of_check_have_the_newest_format():
