@@ -72,6 +72,8 @@ class CommandChanges(Changes):
             super().write(table, key, value)
         except TypeError:  # the stored row may break the same constraint
             writes = self._tables[id(table)]
+            if not isinstance(writes.declared, RowType):  # the table of a deterministic object that the command uses
+                raise
             data = writes.declared.encode_change(value, writes.rows.get(key))
             self._assign(writes, key, value, data, data)
         self._check_memory(self._tables[id(table)])

@@ -10,6 +10,7 @@ import pytest
 
 from raftify_ffi import Datastore, Replicated, Table, command
 from support.polling import TIMEOUT
+from support.replicated.datastores import Pair
 from support.replicated.replica import Replica
 from support.state_machines.local_objects import USES, Scratch, outcome
 
@@ -104,3 +105,14 @@ def test_a_table_of_the_state_rejects_a_shorter_bound_on_a_worker_thread(format)
         Replica(Host, format=format).call(Host.scan_on_worker)
     assert str(raised.value) == "invalid key for Host.totals: expected a tuple of 2 items, got 1 items"
     assert "on a node's thread, or on the main thread" in str(raised.value.__cause__)
+
+
+def test_a_local_table_rejects_an_invalid_row_in_a_datastores_command():
+    class Store(Datastore):
+        @command
+        def run(self) -> str:
+            with pytest.raises(TypeError, match=r"Scratch\.totals must be a valid int"):
+                Scratch().totals["a", 1] = "one"
+            return "rejected"
+
+    assert Pair(Store).call(Store.run) == "rejected"
