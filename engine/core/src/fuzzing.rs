@@ -29,7 +29,7 @@ use crate::types::wire::{
 /// Decodes an entry's context, which the library stores next to a command. It must either round-trip exactly
 /// or be rejected.
 pub fn entry_contexts(bytes: &[u8]) {
-    let entry = Entry { context: EntryContext::from_slice(bytes), ..Entry::default() };
+    let entry = Entry { context: EntryContext::from(bytes), ..Entry::default() };
     let _ = crate::types::entry_context::is_too_new(&entry);
     let Some(context) = Context::of(&entry) else { return };
     let mut again = context.encode();

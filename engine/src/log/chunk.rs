@@ -191,7 +191,7 @@ impl Chunk {
             let length = usize::try_from(header.value_len()).unwrap_or(usize::MAX);
             let (value, after) = rest.split_at(length.min(rest.len()));
             let (context, data) = record::check_payload(&header, value).map_err(|fault| entry_error(index, fault))?;
-            let (context, data) = (EntryContext::from_slice(context), self.records.slice_ref(data));
+            let (context, data) = (EntryContext::from(context), self.records.slice_ref(data));
             entries.push(Entry { entry_type: header.entry_type.into(), term: header.term, index, context, data });
             rest = after;
         }

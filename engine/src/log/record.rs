@@ -545,7 +545,7 @@ pub(crate) fn payload<'v>(header: &EntryHeader, value: &'v [u8]) -> (&'v [u8], &
 pub(crate) fn gather_entry(index: u64, value: &[u8], out: &mut Entries) -> Result<(), Fault> {
     let header = decode_entry_header(index, value)?;
     let (context, data) = check_payload(&header, value)?;
-    let context = EntryContext::from_slice(context);
+    let context = EntryContext::from(context);
     let entry_type = header.entry_type.into();
     out.push(Entry { entry_type, term: header.term, index, context, data: Bytes::new() }, data);
     Ok(())

@@ -88,7 +88,7 @@ impl Disk {
             Purpose::Write => write,
             Purpose::Apply => apply,
         };
-        if credit.fetch_update(Relaxed, Relaxed, |credit| credit.checked_sub(bytes)).is_ok() {
+        if credit.try_update(Relaxed, Relaxed, |credit| credit.checked_sub(bytes)).is_ok() {
             return Ok(false);
         }
         let kept = self.usage().kept_from(purpose, self.frees_space.load(Relaxed));

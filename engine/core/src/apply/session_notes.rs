@@ -134,7 +134,7 @@ mod tests {
             ),
             1 => (context(EntryKind::CloseSession, 7), session.to_le_bytes().to_vec()),
             2 => (context(EntryKind::Command, 7), vec![1]),
-            3 => (EntryContext::from_slice(&[1, 99]), vec![]),
+            3 => (EntryContext::from(&[1, 99]), vec![]),
             4 => (context(EntryKind::CommandInSession, 7), vec![1]),
             _ => {
                 let mut context = context(EntryKind::CommandInSession, 7);

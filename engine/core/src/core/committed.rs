@@ -186,7 +186,7 @@ mod tests {
         let mut entry = command(index);
         let context: Vec<u8> =
             entry.context.iter().enumerate().map(|(at, byte)| if at == 1 { 99 } else { *byte }).collect();
-        entry.context = crate::types::entry::EntryContext::from_slice(&context);
+        entry.context = crate::types::entry::EntryContext::from(context.as_slice());
         entry
     }
 

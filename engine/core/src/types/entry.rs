@@ -16,7 +16,7 @@ pub const APART: usize = 8 << 10;
 
 /// The library's metadata for a command ([`crate::types::entry_context::Context`]). A context of the
 /// current format fits without an allocation.
-pub type EntryContext = SmallVec<[u8; 40]>;
+pub type EntryContext = SmallVec<u8, 40>;
 
 /// The fields of `eraftpb.Entry` that are in use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

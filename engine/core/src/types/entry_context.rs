@@ -57,9 +57,9 @@ const MAY_BE_PASSED_OVER: u8 = 128;
 
 impl Context {
     pub fn encode(&self) -> EntryContext {
-        let mut out = EntryContext::from_slice(&[VERSION, self.kind.to_number() as u8]);
+        let mut out = EntryContext::from(&[VERSION, self.kind.to_number() as u8]);
         for number in [self.time_us, self.origin.node, self.origin.start, self.origin.sequence] {
-            out.extend_from_slice(&number.to_le_bytes());
+            out.extend(number.to_le_bytes());
         }
         out
     }
@@ -107,7 +107,7 @@ pub(crate) fn is_too_new_context(context: &[u8]) -> bool {
 /// Appends the session fields of a [`EntryKind::CommandInSession`] to the context that every command has.
 pub fn note_session(context: &mut EntryContext, place: InSession) {
     for number in [place.session, place.sequence, place.first_open] {
-        context.extend_from_slice(&number.to_le_bytes());
+        context.extend(number.to_le_bytes());
     }
 }
 
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn what_only_a_newer_version_can_apply_is_known_by_its_first_bytes() {
-        let entry = |context: &[u8]| Entry { context: EntryContext::from_slice(context), ..Entry::default() };
+        let entry = |context: &[u8]| Entry { context: EntryContext::from(context), ..Entry::default() };
         for (context, too_new) in
             [(&[][..], false), (&[1], false), (&[1, 10], false), (&[1, 99], true), (&[1, 128], false), (&[2, 0], true)]
         {
@@ -197,7 +197,7 @@ mod tests {
         note_session(&mut noted, place);
         assert_eq!(Context::decode(&noted), Some(context));
         for (bytes, read) in [(noted.len(), Some(place)), (noted.len() - 1, None), (LENGTH, None), (0, None)] {
-            let entry = Entry { context: EntryContext::from_slice(&noted[..bytes]), ..Entry::default() };
+            let entry = Entry { context: EntryContext::from(&noted[..bytes]), ..Entry::default() };
             assert_eq!(in_session(&entry), read, "{bytes}");
         }
     }

@@ -101,7 +101,7 @@ pub fn open(field: u32, len: usize, out: &mut BytesMut) {
 }
 
 /// Encoded bytes in consecutive pieces. There is nearly always only one.
-pub type Encoded = SmallVec<[Bytes; 1]>;
+pub type Encoded = SmallVec<Bytes, 1>;
 
 /// Encodes the entries of a message.
 pub fn encode_entries<'e>(entries: impl Iterator<Item = &'e Entry> + Clone) -> Encoded {
@@ -192,7 +192,7 @@ fn entry_of(mut bytes: &[u8]) -> Result<(Entry, &[u8]), Unreadable> {
             (TERM, Field::Number(value)) => entry.term = value,
             (INDEX, Field::Number(value)) => entry.index = value,
             (DATA, Field::Bytes(value)) => data = value,
-            (CONTEXT, Field::Bytes(value)) => entry.context = EntryContext::from_slice(value),
+            (CONTEXT, Field::Bytes(value)) => entry.context = EntryContext::from(value),
             (SYNC_LOG, Field::Number(_)) => {}
             (TYPE | TERM | INDEX | DATA | SYNC_LOG | CONTEXT, _) => return Err(malformed("")),
             // This field belongs to a newer version.

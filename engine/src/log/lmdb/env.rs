@@ -6,10 +6,11 @@
 //! corrupt acknowledged data, as WRITEMAP does.
 #![allow(unsafe_code)]
 
+use std::convert::Infallible;
 use std::path::Path;
 
 use heed::types::Bytes;
-use heed::{Database, Env, EnvFlags, EnvOpenOptions, MdbError, WithoutTls};
+use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, MdbError, WithoutTls};
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::{corrupt, outcome_unknown, too_new};
@@ -20,7 +21,7 @@ const MAP_SIZE: usize = if size_of::<usize>() >= 8 { 64 << 30 } else { 1 << 30 }
 /// The smallest map to try. A log is not worth opening with less.
 const SMALLEST_MAP: usize = 64 << 20;
 
-pub(crate) type Records = Database<Bytes, Bytes>;
+pub(crate) type Records = Database<'static, Bytes, Bytes>;
 
 /// An open database whose file has been checked.
 #[derive(Clone, Debug)]
@@ -59,10 +60,13 @@ pub(crate) fn open(log_dir: &Path, at_least: u64) -> Result<Opened> {
             Err(e) => return Err(translate(log_dir, "open the log", e)),
         }
     };
-    let mut txn = env.write_txn().map_err(|e| translate(log_dir, "open the log", e))?;
-    let records = env.create_database(&mut txn, None).map_err(|e| translate(log_dir, "open the log", e))?;
-    // Nothing to commit, because the unnamed database always exists.
-    txn.abort();
+    let txn = env.write_txn().map_err(|e| translate(log_dir, "open the log", e))?;
+    // This commit writes nothing, because the unnamed database always exists.
+    let CommitOrAbort::Commit(records) = env
+        .create_databases_and_commit(txn, |opener, txn| {
+            opener.create_database(txn, None).map(CommitOrAbort::<_, Infallible>::Commit)
+        })
+        .map_err(|e| translate(log_dir, "open the log", e))?;
     Ok(Opened { env, records, map_size: size as u64 })
 }
 

@@ -84,12 +84,17 @@ pub fn check(files: &TlsFiles) -> Result<()> {
     Roles::new(files).map(drop)
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum algorithms, but `key` and the diagnoses depend on its rules")]
+pub(super) fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// Reads the files and checks them. `host` is the name that other nodes expect in this node's
 /// certificate; `None` for a client. Blocks on the disk.
 ///
 /// Errors: `Tls` with field and path.
 pub fn load(files: &TlsFiles, host: Option<&ServerName<'static>>) -> Result<Loaded> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(provider());
     let CertificateFile { all: chain, skipped } = certificates("tls_cert", &files.cert, Content::Chain)?;
     let key = key(&files.key)?;
     let verifier = Arc::new(verifier(&files.ca, &provider)?);

@@ -8,7 +8,6 @@ use rcgen::{
     date_time_ymd, BasicConstraints, CertificateParams, CertifiedIssuer, CidrSubnet, CustomExtension, DnType, DnValue,
     GeneralSubtree, IsCa, KeyPair, NameConstraints,
 };
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::AlertDescription;
 
@@ -57,7 +56,7 @@ fn messages([leaf, issuer, root, key]: [Vec<u8>; 4]) -> Vec<String> {
         found.extend(key.kind().map(|kind| kind.to_string()));
     }
 
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = super::files::provider().signature_verification_algorithms.all;
     let trust = Trust { cas: vec![root.into()], skipped: None, algorithms };
     let (chain, now) = (Chain::parse(&ders, 1), UnixTime::now());
     let host = ServerName::try_from("b.example").unwrap();

@@ -6,7 +6,6 @@ use rcgen::{date_time_ymd, BasicConstraints, CustomExtension, ExtendedKeyUsagePu
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{self, RootCertStore};
@@ -217,7 +216,7 @@ fn who_has_no_good_certificate_gets_nowhere_and_both_sides_say_why() {
         // A program that is not of this library connects without a certificate.
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap()).unwrap();
-        let config = rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = rustls::ClientConfig::builder_with_provider(Arc::new(super::files::provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)
