@@ -8,7 +8,7 @@ PKG_CONFIG ?= pkg-config
 OUT ?= .
 
 CFLAGS ?= -O2 -g
-ALL_CFLAGS = -std=c99 -Wall -Wextra -Wpedantic -Werror -pthread $(CFLAGS)
+ALL_CFLAGS = -std=c23 -Wall -Wextra -Wpedantic -Werror -pthread $(CFLAGS)
 
 .PHONY: all kv kv-static clean
 

@@ -7,8 +7,8 @@
  * Raft addresses of all nodes, including this one. Send requests to any node, one per line:
  *
  *   put KEY VALUE  ->  ok INDEX
- *   get KEY        ->  value VALUE | none          (linearizable: sees every put that was answered anywhere before)
  *   get KEY        ->  value VALUE | none          (linearizable: sees every write acknowledged by any node)
+ *   del KEY        ->  ok INDEX
  *   status         ->  one line of JSON
  *                  or  error NAME JSON
  *
@@ -114,17 +114,17 @@ typedef struct words {
   size_t key_len, value_len;
 } words;
 
-/* Returns 1 if the line is a valid request. The key and value in `w` then point into `line`. */
-static int parse(const char *line, size_t len, words *w) {
+/* Returns true if the line is a valid request. The key and value in `w` then point into `line`. */
+static bool parse(const char *line, size_t len, words *w) {
   const char *end = line + len, *blank;
-  if (len < 5 || line[3] != ' ' || memchr(line, '\n', len) != NULL || memchr(line, '\0', len) != NULL) return 0;
+  if (len < 5 || line[3] != ' ' || memchr(line, '\n', len) != NULL || memchr(line, '\0', len) != NULL) return false;
   w->verb = line[0];
   w->key = line + 4;
   blank = memchr(w->key, ' ', (size_t)(end - w->key));
   w->key_len = (size_t)((blank != NULL ? blank : end) - w->key);
   w->value = blank != NULL ? blank + 1 : end;
   w->value_len = (size_t)(end - w->value);
-  if (w->key_len == 0) return 0;
+  if (w->key_len == 0) return false;
   if (memcmp(line, "put", 3) == 0) return blank != NULL;
   return blank == NULL && (memcmp(line, "get", 3) == 0 || memcmp(line, "del", 3) == 0);
 }
@@ -197,7 +197,7 @@ static int32_t machine_restore(void *user_data, raftify_snapshot_reader *reader)
   pair **buckets = must(calloc(BUCKETS, sizeof *buckets));
   size_t len = 0, at = 0;
   char *text = read_all(reader, &len);
-  int whole = text != NULL;
+  bool whole = text != NULL;
   while (whole && at < len) {
     const char *line = text + at, *end = memchr(line, '\n', len - at);
     words w;
@@ -240,9 +240,9 @@ typedef struct server {
   raftify_queue *queue;
   client clients[MAX_CLIENTS];
   uint64_t last_token;
-  int closing;
-  int closed;
-  int failed;
+  bool closing;
+  bool closed;
+  bool failed;
 } server;
 
 static void drop(client *c) {
@@ -397,7 +397,7 @@ static void drain(server *s) {
         }
         break;
       case RAFTIFY_EVENT_CLOSED:
-        s->closed = 1;
+        s->closed = true;
         s->failed = e->status != RAFTIFY_OK;
         if (s->failed) fprintf(stderr, "the node has ended: %.*s\n", (int)e->len, (const char *)e->data);
         break;
@@ -411,8 +411,7 @@ static void drain(server *s) {
 
 static int stop_pipe[2];
 
-static void on_signal(int signal_number) {
-  (void)signal_number;
+static void on_signal(int) {
   if (write(stop_pipe[1], "x", 1) < 0) return; /* the pipe is full, so a shutdown is already pending */
 }
 
@@ -482,7 +481,7 @@ static void turn(server *s, int listener) {
   }
   if (polled[2].revents & POLLIN) welcome(s, listener);
   if (polled[1].revents & POLLIN) {
-    s->closing = 1;
+    s->closing = true;
     raftify_node_close(s->node, RAFTIFY_TIMEOUT_DEFAULT); /* asynchronous: RAFTIFY_EVENT_CLOSED follows when the node has stopped */
   }
   if (polled[0].revents & POLLIN) drain(s);
@@ -590,5 +589,5 @@ int main(int argc, char **argv) {
   clear(s.kv.buckets);
   pthread_mutex_destroy(&s.kv.mutex);
   close(listener);
-  return s.failed;
+  return s.failed ? 1 : 0;
 }

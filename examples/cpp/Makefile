@@ -6,7 +6,7 @@ PKG_CONFIG ?= pkg-config
 OUT ?= .
 
 CXXFLAGS ?= -O2 -g
-ALL_CXXFLAGS = -std=c++17 -Wall -Wextra -Wpedantic -Werror -pthread $(CXXFLAGS)
+ALL_CXXFLAGS = -std=c++23 -Wall -Wextra -Wpedantic -Werror -pthread $(CXXFLAGS)
 
 .PHONY: all kv clean
 

@@ -137,7 +137,7 @@ void serve(int fd, raftify::Node& node, const Store& store) noexcept {
     size_t at = 0;
     for (size_t end; (end = in.find('\n', at)) != in.npos; at = end + 1) {
       std::string_view line(in.data() + at, end - at);
-      if (!line.empty() && line.back() == '\r') line.remove_suffix(1);
+      if (line.ends_with('\r')) line.remove_suffix(1);
       if (!send_all(fd, answer(node, store, line) + '\n')) return;
     }
     in.erase(0, at);
@@ -260,8 +260,7 @@ int main(int argc, char** argv) {
       if (!members.emplace(number<uint32_t>(member.substr(0, sign)), member.substr(sign + 1)).second)
         throw std::invalid_argument(member + ": the cluster has another node of that number");
     }
-    if (members.count(id) == 0)
-      throw std::invalid_argument("the cluster has no address for node " + std::to_string(id));
+    if (!members.contains(id)) throw std::invalid_argument("the cluster has no address for node " + std::to_string(id));
     return run(id, argv[2], port, members);
   } catch (const std::invalid_argument& wrong) {
     std::cerr << wrong.what() << '\n';

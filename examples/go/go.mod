@@ -1,6 +1,6 @@
 module example/kv
 
-go 1.21
+go 1.27
 
 require github.com/vmihailenco/msgpack/v5 v5.4.1
 

@@ -86,8 +86,7 @@ func (s *server) serve(conn net.Conn) {
 			return // disconnected or shutting down; discard any incomplete line
 		}
 		answer, err := s.answer(strings.TrimSuffix(string(line[:len(line)-1]), "\r"))
-		var failure *raftify.Error
-		if errors.As(err, &failure) {
+		if failure, ok := errors.AsType[*raftify.Error](err); ok {
 			answer = "error " + failure.Name + " " + failure.JSON
 		}
 		if _, err := io.WriteString(conn, answer+"\n"); err != nil {
@@ -186,7 +185,7 @@ func main() {
 	places := (&server{node, store, leaving}).accept(listener)
 	err = node.Close()
 	leave()
-	for i := 0; i < maxClients; i++ {
+	for range maxClients {
 		places <- struct{}{} // acquire every slot, to wait for all connections to close
 	}
 	if err != nil {

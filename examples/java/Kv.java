@@ -112,7 +112,7 @@ public final class Kv {
       Thread.startVirtualThread(() -> welcome(listener, node));
       System.out.println("ready {\"addr\":\"" + address + "\"}");
       node.awaitEnd();
-    } catch (InterruptedException e) {
+    } catch (InterruptedException _) {
       return 0; // interrupted by the shutdown hook; the node has shut down gracefully
     } catch (RaftifyException e) {
       System.err.println("the node has ended: " + e.name() + ": " + e.getMessage());
@@ -131,7 +131,7 @@ public final class Kv {
         Socket client = listener.accept();
         if (clients.tryAcquire()) Thread.startVirtualThread(() -> serve(client, node));
         else client.close();
-      } catch (IOException e) { // the listener is closed, or file descriptors have run out
+      } catch (IOException _) { // the listener is closed, or file descriptors have run out
         LockSupport.parkNanos(100_000_000);
       }
     }
@@ -149,7 +149,7 @@ public final class Kv {
           answers.release();
         }
       }
-    } catch (IOException | InterruptedException e) {
+    } catch (IOException | InterruptedException _) {
       // The client disconnected. That does not cancel a submitted request.
     } finally {
       clients.release();

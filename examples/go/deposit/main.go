@@ -58,8 +58,7 @@ func deposit(client *raftify.Client, line string) error {
 	defer cancel()
 
 	balance, err := call(ctx, client.Propose, "deposit", arguments{"who": who, "amount": amount})
-	var failure *raftify.Error
-	if errors.As(err, &failure) && failure.Committed == nil {
+	if failure, ok := errors.AsType[*raftify.Error](err); ok && failure.Committed == nil {
 		return fmt.Errorf("the deposit may have been made, so check before you repeat it: %w", err)
 	}
 	if err != nil {

@@ -113,8 +113,7 @@ func (c *Client) call(ctx context.Context, submit submitFunc) ([]byte, error) {
 	defer c.calls.Done()
 
 	a := c.wait(ctx, token, answers)
-	var failure *Error
-	if errors.As(a.err, &failure) {
+	if failure, ok := errors.AsType[*Error](a.err); ok {
 		failure.contextErr = contextError(ctx, failure.Code)
 	}
 	return a.data, a.err

@@ -54,8 +54,8 @@ func (e *Error) Is(target error) bool {
 
 // RefusalCode returns the code of the Refused exception that a Python class raised, or "".
 func RefusalCode(err error) string {
-	var e *Error
-	if !errors.As(err, &e) || e.Code != C.RAFTIFY_ERR_APPLY_FAILED {
+	e, ok := errors.AsType[*Error](err)
+	if !ok || e.Code != C.RAFTIFY_ERR_APPLY_FAILED {
 		return ""
 	}
 	var details struct{ Code string }

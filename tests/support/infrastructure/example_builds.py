@@ -51,8 +51,8 @@ def cpp(out: Path) -> Program:
 def go_environment() -> dict[str, str]:
     """Returns the variables for a Go build, or skips the test."""
     need("go")
-    if version("go", "version") < (1, 21):
-        pytest.skip("Go is older than 1.21")
+    if version("go", "version") < (1, 27):
+        pytest.skip("Go is older than 1.27")
     # The compiled packages of Go's own library stay in the checkout, in the cache that the benches
     # use for other libraries.
     return {"GOCACHE": str(ROOT / "benches" / "out" / "peers" / "go" / "compiled")}
@@ -64,21 +64,24 @@ def go(out: Path) -> Program:
 
 
 def java(out: Path) -> Program:
-    """Uses the first JDK of version 22 or newer: in JAVA_HOME, on the PATH, or where Linux systems
+    """Uses the first JDK of version 25 or newer: in JAVA_HOME, on the PATH, or where Linux systems
     put them."""
     homes = [Path(os.environ.get("JAVA_HOME", "/nowhere")) / "bin", *Path("/usr/lib/jvm").glob("*/bin")]
     if on_path := shutil.which("javac"):
         homes.insert(1, Path(on_path).parent)
     for tools in map(str, homes):
-        if Path(tools, "javac").exists() and version(f"{tools}/javac", "-version") >= (22,):
-            build([f"{tools}/javac", "-Xlint:all", "-Werror", "-d", str(out), "Kv.java"], EXAMPLES / "java")
+        if Path(tools, "javac").exists() and version(f"{tools}/javac", "-version") >= (25,):
+            flags = ["--release", "25", "-Xlint:all", "-Werror"]
+            build([f"{tools}/javac", *flags, "-d", str(out), "Kv.java"], EXAMPLES / "java")
             command = [f"{tools}/java", "--enable-native-access=ALL-UNNAMED", "-Xmx128m", "-cp", str(out), "Kv"]
             return Program(command, {"RAFTIFY_LIBRARY": str(library_path())})
-    pytest.skip("there is no JDK of version 22 or newer")
+    pytest.skip("there is no JDK of version 25 or newer")
 
 
 def node(out: Path) -> Program:
     need("node", "npm")
+    if version("node", "--version") < (26,):
+        pytest.skip("Node.js is older than 26")
     program = out / "node"
     shutil.copytree(EXAMPLES / "node", program, ignore=shutil.ignore_patterns("node_modules"))
     build(["npm", "ci", "--no-audit", "--no-fund"], program, {"npm_config_cache": str(out / "npm")})

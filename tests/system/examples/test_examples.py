@@ -16,8 +16,9 @@ from typing import Any
 import pytest
 
 from support.harness import free_addrs, remote
-from support.infrastructure.example_builds import built, c_shared, c_static, cpp, go, java, node
+from support.infrastructure.example_builds import build, built, c_shared, c_static, cpp, go, java, node
 from support.locations import PROGRAMS, ROOT
+from support.plugins.skips import need
 from support.polling import TIMEOUT
 from support.restarts.inventory import key_value_store
 from support.restarts.recipe import running
@@ -262,3 +263,11 @@ def test_a_program_in_node_calls_a_python_class_by_the_names_of_its_methods(prog
         status, said = call("withdraw", "who=ann", "amount=100")
         assert (status, "not enough money" in said) == (1, True), said
         assert call("steal") == (1, "Accounts has no steal; it has deposit, withdraw, total")
+
+
+def test_the_cpp_header_compiles_as_cpp17(tmp_path: Path) -> None:
+    """The example is C++23, but programs written against earlier releases are C++17."""
+    need("c++")
+    (tmp_path / "old.cpp").write_text("#include <raftify.hpp>\n")
+    flags = ["-std=c++17", "-Wall", "-Wextra", "-Wpedantic", "-Werror", f"-I{ROOT / 'include'}"]
+    build(["c++", *flags, "-c", "old.cpp"], tmp_path)

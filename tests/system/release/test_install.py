@@ -57,10 +57,15 @@ def test_the_example_of_the_header_is_built_with_pkg_config(
 
 
 PROJECT = """
-cmake_minimum_required(VERSION 3.13)
+cmake_minimum_required(VERSION 4.4)
 project(sum C CXX)
-set(CMAKE_CXX_STANDARD 17)
-find_package(raftify 0.1 REQUIRED)
+set(CMAKE_C_STANDARD 23)
+set(CMAKE_CXX_STANDARD 23)
+# The installed files also work in a project with older policies.
+block(SCOPE_FOR POLICIES)
+  cmake_policy(VERSION 3.13)
+  find_package(raftify 0.1 REQUIRED)
+endblock()
 add_executable(shared sum.c)
 target_link_libraries(shared raftify::raftify)
 add_executable(static sum.c)

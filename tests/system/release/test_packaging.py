@@ -172,7 +172,7 @@ def test_c_and_cpp_programs_link_to_the_installed_wheel(wheel: Path, tmp_path: P
     script = """
         raftify_cli build-flags | xargs cc -o sum sum.c
         ./sum
-        eval "c++ -std=c++17 -c kv.cpp $(raftify_cli build-flags --cflags)"
+        eval "c++ -std=c++23 -c kv.cpp $(raftify_cli build-flags --cflags)"
         eval "c++ -pthread -o kv kv.o $(raftify_cli build-flags --libs)"
     """
     assert run(["sh", "-ec", script], tmp_path, {"PATH": f"{python.parent}:{os.environ['PATH']}"}) == "the sum is 7\n"
