@@ -6,7 +6,7 @@ export GOCACHE := $(abspath $(OUT)/go/compiled)
 export GOFLAGS := -modcacherw
 
 hashicorp etcd: | $(OUT)
-	@command -v go >/dev/null || { echo "the bench nodes of hashicorp/raft and etcd need Go 1.26 or newer: https://go.dev/dl" >&2; exit 1; }
+	@command -v go >/dev/null || { echo "the bench nodes of hashicorp/raft and etcd need Go 1.27 or newer: https://go.dev/dl" >&2; exit 1; }
 	@cd go && go build -o ../$(OUT)/$@ ./$@
 
 pysyncobj: $(OUT)/venv/.installed

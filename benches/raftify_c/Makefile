@@ -4,7 +4,7 @@ CC ?= cc
 CARGO ?= cargo
 TARGET ?= $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),../../target)
 
-CFLAGS = -std=c99 -Wall -Wextra -Wpedantic -Werror -pthread -I../../include -O2 -g
+CFLAGS = -std=c23 -Wall -Wextra -Wpedantic -Werror -pthread -I../../include -O2 -g
 OUT = $(TARGET)/release
 
 # For `c-tls`: a CA, and one certificate for all nodes.

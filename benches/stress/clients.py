@@ -27,7 +27,7 @@ def program() -> Path:
     link.symlink_to(library)
     sources = [str(HERE / "raftify_c" / name) for name in ("clients.c", "common.c")]
     done = folder / "clients"
-    command = ["cc", "-std=c99", "-O2", "-pthread", f"-I{HERE.parent / 'include'}", "-o", str(done), *sources]
+    command = ["cc", "-std=c23", "-O2", "-pthread", f"-I{HERE.parent / 'include'}", "-o", str(done), *sources]
     subprocess.run([*command, str(link), f"-Wl,-rpath,{folder}"], check=True)
     return done
 
