@@ -3,7 +3,7 @@
 use raftify_engine::request::{AdminCommand, Request};
 
 use crate::client::{self, ClientHandle};
-use crate::error::{raftify_status, ErrorObject};
+use crate::error::{ErrorObject, raftify_status};
 use crate::node::NodeHandle;
 use crate::requests;
 
@@ -19,7 +19,7 @@ use crate::requests;
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_set_machine_version(
     node: *mut NodeHandle,
     token: u64,
@@ -39,7 +39,7 @@ pub unsafe extern "C" fn raftify_set_machine_version(
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_set_machine_version(
     client: *mut ClientHandle,
     token: u64,
@@ -58,7 +58,7 @@ pub unsafe extern "C" fn raftify_client_set_machine_version(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.7.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_force_machine_version(
     node: *mut NodeHandle,
     token: u64,
@@ -78,7 +78,7 @@ pub unsafe extern "C" fn raftify_force_machine_version(
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.7.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_force_machine_version(
     client: *mut ClientHandle,
     token: u64,
@@ -100,7 +100,7 @@ pub unsafe extern "C" fn raftify_client_force_machine_version(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_set_state_quota(
     node: *mut NodeHandle,
     token: u64,
@@ -118,7 +118,7 @@ pub unsafe extern "C" fn raftify_set_state_quota(
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_set_state_quota(
     client: *mut ClientHandle,
     token: u64,
@@ -138,7 +138,7 @@ pub unsafe extern "C" fn raftify_client_set_state_quota(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_verify(
     node: *mut NodeHandle,
     token: u64,
@@ -155,7 +155,7 @@ pub unsafe extern "C" fn raftify_verify(
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_verify(
     client: *mut ClientHandle,
     token: u64,
@@ -176,7 +176,7 @@ pub unsafe extern "C" fn raftify_client_verify(
 /// token, timeout_ms, error: as for raftify_propose, but without a timeout "conf_change_request_timeout" applies.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_repair(
     node: *mut NodeHandle,
     token: u64,
@@ -194,7 +194,7 @@ pub unsafe extern "C" fn raftify_repair(
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_repair(
     client: *mut ClientHandle,
     token: u64,
@@ -214,7 +214,7 @@ pub unsafe extern "C" fn raftify_client_repair(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.3.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_acknowledge_replaced_states(
     node: *mut NodeHandle,
     token: u64,
@@ -230,7 +230,7 @@ pub unsafe extern "C" fn raftify_acknowledge_replaced_states(
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.3.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_acknowledge_replaced_states(
     client: *mut ClientHandle,
     token: u64,

@@ -5,7 +5,7 @@ use std::ffi::c_char;
 use raftify_engine::machine::{BatchTime, MachineAnswer, Outcome};
 use raftify_engine::{Committed, Error, ErrorCode, Result};
 
-use crate::error::{raftify_status, ErrorObject};
+use crate::error::{ErrorObject, raftify_status};
 use crate::machine::outcome;
 use crate::node::{NodeHandle, OpenNode};
 use crate::open_requests::Kind;
@@ -35,7 +35,7 @@ pub struct MachineOutcome {
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_apply_done(
     node: *mut NodeHandle,
     request: u64,
@@ -109,7 +109,7 @@ unsafe fn answer_packed(
 /// request, error: as for raftify_apply_done.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_apply_done_packed(
     node: *mut NodeHandle,
     request: u64,
@@ -133,7 +133,7 @@ pub unsafe extern "C" fn raftify_apply_done_packed(
 /// request, error: as for raftify_apply_done.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_apply_told_packed(
     node: *mut NodeHandle,
     request: u64,
@@ -159,7 +159,7 @@ pub unsafe extern "C" fn raftify_apply_told_packed(
 /// request, outcomes, len, error: as for raftify_apply_told_packed.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.8.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_apply_told_timed(
     node: *mut NodeHandle,
     request: u64,
@@ -190,7 +190,7 @@ pub unsafe extern "C" fn raftify_apply_told_timed(
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_answer(
     node: *mut NodeHandle,
     token: u64,
@@ -216,7 +216,7 @@ pub unsafe extern "C" fn raftify_answer(
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: 0.7.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_skip_query(
     node: *mut NodeHandle,
     token: u64,
@@ -236,7 +236,7 @@ pub unsafe extern "C" fn raftify_skip_query(
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: 0.3.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_apply_result(
     node: *mut NodeHandle,
     request: u64,
@@ -268,7 +268,7 @@ pub unsafe extern "C" fn raftify_apply_result(
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: 0.8.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_apply_doubtful(
     node: *mut NodeHandle,
     request: u64,
@@ -293,7 +293,7 @@ pub unsafe extern "C" fn raftify_apply_doubtful(
 /// Threads: any, one at a time per request. Blocks: may wait for the disk.
 /// Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also if no such request is open), CLOSED, FORKED.
 ///   After an error, call raftify_snapshot_done with `failed` set. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_snapshot_chunk(
     node: *mut NodeHandle,
     request: u64,
@@ -320,7 +320,7 @@ pub unsafe extern "C" fn raftify_snapshot_chunk(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: may wait for the disk. Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also
 ///   if no such request is open), CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_snapshot_done(
     node: *mut NodeHandle,
     request: u64,
@@ -349,7 +349,7 @@ pub unsafe extern "C" fn raftify_snapshot_done(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: CORRUPT_DATA, STORAGE, INVALID_ARGUMENT (also if no
 ///   such request is open), CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_restore_read(
     node: *mut NodeHandle,
     request: u64,
@@ -380,7 +380,7 @@ pub unsafe extern "C" fn raftify_restore_read(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_restore_done(
     node: *mut NodeHandle,
     request: u64,
@@ -408,7 +408,7 @@ pub unsafe extern "C" fn raftify_restore_done(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_machine_failed(
     node: *mut NodeHandle,
     request: u64,

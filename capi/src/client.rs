@@ -10,16 +10,16 @@ use raftify_engine::request::{Query, Request};
 use raftify_engine::transport::TlsFiles;
 use raftify_engine::{Result, Runtime};
 
-use crate::config::{copy, ConfigHandle, Settings};
-use crate::error::{left_behind, raftify_status, ErrorObject};
+use crate::config::{ConfigHandle, Settings, copy};
+use crate::error::{ErrorObject, left_behind, raftify_status};
 use crate::panic::catch;
 use crate::pointer::{
-    call, finish, free, hand_out, hand_out_json, invalid, live, place, slice, text, timeout, token, Handle,
+    Handle, call, finish, free, hand_out, hand_out_json, invalid, live, place, slice, text, timeout, token,
 };
 use crate::queue::QueueHandle;
-use crate::requests::{changes, query, row, transferee, MemberChange};
-use crate::runtime::{RuntimeHandle, JOIN};
-use crate::sink::{next_number, ClientQueueSink, Shutdown};
+use crate::requests::{MemberChange, changes, query, row, transferee};
+use crate::runtime::{JOIN, RuntimeHandle};
+use crate::sink::{ClientQueueSink, Shutdown, next_number};
 
 /// The timeout for `RAFTIFY_TIMEOUT_DEFAULT` in a client that was created without settings.
 const DEFAULT: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ pub(crate) unsafe fn submit(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INVALID_CONFIG, CLOSED (the runtime has
 ///   shut down), FORKED, INTERNAL. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_new(
     runtime: *mut RuntimeHandle,
     queue: *mut QueueHandle,
@@ -106,7 +106,7 @@ pub unsafe extern "C" fn raftify_client_new(
 /// Threads: any. Blocks: while it reads the certificate files. Errors: those of raftify_client_new,
 ///   plus INVALID_CONFIG (a timeout of 0) and TLS (an unusable file), which both name the field.
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_new_with(
     runtime: *mut RuntimeHandle,
     queue: *mut QueueHandle,
@@ -177,7 +177,7 @@ unsafe fn make(
 ///
 /// Returns: a number greater than 0, or 0 for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_number(client: *const ClientHandle) -> u64 {
     // SAFETY: NULL or a live client (preface of the header).
     unsafe { live(client) }.map_or(0, |client| client.number)
@@ -198,7 +198,7 @@ pub unsafe extern "C" fn raftify_client_number(client: *const ClientHandle) -> u
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_propose(
     client: *mut ClientHandle,
     token: u64,
@@ -222,7 +222,7 @@ pub unsafe extern "C" fn raftify_client_propose(
 /// timeout_ms, error: as for raftify_client_propose; they apply to the whole batch.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_propose_row(
     client: *mut ClientHandle,
     first_token: u64,
@@ -249,7 +249,7 @@ pub unsafe extern "C" fn raftify_client_propose_row(
 /// first_token, data, len, lens, count, timeout_ms, error: as for raftify_client_propose_row.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.7.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_propose_each_row(
     client: *mut ClientHandle,
     first_token: u64,
@@ -277,7 +277,7 @@ pub unsafe extern "C" fn raftify_client_propose_each_row(
 /// token, data, len, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_propose_in_session(
     client: *mut ClientHandle,
     token: u64,
@@ -301,7 +301,7 @@ pub unsafe extern "C" fn raftify_client_propose_in_session(
 /// first_token, data, len, lens, count, timeout_ms, error: as for raftify_client_propose_row.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_propose_in_session_row(
     client: *mut ClientHandle,
     first_token: u64,
@@ -329,7 +329,7 @@ pub unsafe extern "C" fn raftify_client_propose_in_session_row(
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_query(
     client: *mut ClientHandle,
     token: u64,
@@ -352,7 +352,7 @@ pub unsafe extern "C" fn raftify_client_query(
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: 0.4.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_query_stale(
     client: *mut ClientHandle,
     token: u64,
@@ -377,7 +377,7 @@ pub unsafe extern "C" fn raftify_client_query_stale(
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_reserve_id(
     client: *mut ClientHandle,
     token: u64,
@@ -401,7 +401,7 @@ pub unsafe extern "C" fn raftify_client_reserve_id(
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_change_members(
     client: *mut ClientHandle,
     token: u64,
@@ -422,7 +422,7 @@ pub unsafe extern "C" fn raftify_client_change_members(
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_transfer_leader(
     client: *mut ClientHandle,
     token: u64,
@@ -441,7 +441,7 @@ pub unsafe extern "C" fn raftify_client_transfer_leader(
 ///   600 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_snapshot(
     client: *mut ClientHandle,
     token: u64,
@@ -463,7 +463,7 @@ pub unsafe extern "C" fn raftify_client_snapshot(
 /// token, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_backup(
     client: *mut ClientHandle,
     token: u64,
@@ -494,7 +494,7 @@ pub unsafe extern "C" fn raftify_client_backup(
 /// token, timeout_ms, error: as for raftify_client_backup.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: 0.4.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_read_log(
     client: *mut ClientHandle,
     token: u64,
@@ -514,7 +514,7 @@ pub unsafe extern "C" fn raftify_client_read_log(
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_status(
     client: *mut ClientHandle,
     token: u64,
@@ -531,7 +531,7 @@ pub unsafe extern "C" fn raftify_client_status(
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.8.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_member_status(
     client: *mut ClientHandle,
     token: u64,
@@ -550,7 +550,7 @@ pub unsafe extern "C" fn raftify_client_member_status(
 /// len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: 0.8.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_known_addrs(
     client: *mut ClientHandle,
     out: *mut *mut c_char,
@@ -567,7 +567,7 @@ pub unsafe extern "C" fn raftify_client_known_addrs(
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_send_message(
     client: *mut ClientHandle,
     token: u64,
@@ -589,7 +589,7 @@ pub unsafe extern "C" fn raftify_client_send_message(
 /// token: the request's token; ignored if it is not pending.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_withdraw(
     client: *mut ClientHandle,
     token: u64,
@@ -610,7 +610,7 @@ pub unsafe extern "C" fn raftify_client_withdraw(
 /// Returns: 0 on success. CLOSED if the client was already freed. TIMEOUT if the CLOSED record did not
 ///   arrive in time; the handle is invalid. REENTRANT inside a callback; the call has no effect. FORKED
 ///   in a forked child; the handle is invalid. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_free(client: *mut ClientHandle) -> raftify_status {
     let end = |handle: &OpenClient| {
         handle.client.close();

@@ -7,9 +7,9 @@ use std::sync::{Mutex, PoisonError};
 use raftify_engine::{Config, Error, Result};
 use slog::FilterLevel;
 
-use crate::error::{raftify_status, ErrorObject};
+use crate::error::{ErrorObject, raftify_status};
 use crate::handle_cell::HandleCell;
-use crate::pointer::{call, hand_out, live, text, Handle};
+use crate::pointer::{Handle, call, hand_out, live, text};
 
 /// Everything that a node is started with, apart from its id and addresses.
 #[derive(Clone)]
@@ -71,7 +71,7 @@ fn session(value: &str) -> Result<bool> {
 ///
 /// Returns: owned, free with raftify_config_free. NULL only if there is a bug in the library.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
     let settings = Settings {
         config: Config::default(),
@@ -311,7 +311,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_CONFIG (the error names the field), INVALID_ARGUMENT,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_config_set(
     config: *mut ConfigHandle,
     name: *const c_char,
@@ -342,7 +342,7 @@ pub unsafe extern "C" fn raftify_config_set(
 ///
 /// error: optional; receives an error object that names the field, the value and how to fix it.
 /// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_config_validate(
     config: *const ConfigHandle,
     error: *mut *mut ErrorObject,
@@ -354,7 +354,7 @@ pub unsafe extern "C" fn raftify_config_validate(
 /// Frees the config; NULL is ignored. Nodes that were started with it keep their own copy.
 ///
 /// Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_config_free(config: *mut ConfigHandle) {
     // SAFETY: NULL or settings (preface of the header).
     if unsafe { live(config) }.is_ok() {

@@ -3,11 +3,11 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
+use raftify_engine::Result;
 use raftify_engine::machine::MachineAnswer;
 use raftify_engine::verification::{DigestPart, SliceDigest};
-use raftify_engine::Result;
 
-use crate::error::{raftify_status, ErrorObject};
+use crate::error::{ErrorObject, raftify_status};
 use crate::machine::DigestWriter;
 use crate::node::NodeHandle;
 use crate::open_requests::Kind;
@@ -92,7 +92,7 @@ pub(crate) unsafe fn copied(digest: *const MachineDigest) -> Result<SliceDigest>
 ///
 /// digest: copied, including the data that it points to.
 /// Threads: the one that runs `digest`, until it returns. Blocks: no. Errors: INVALID_ARGUMENT. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_digest_write(
     writer: *mut DigestWriter,
     digest: *const MachineDigest,
@@ -114,7 +114,7 @@ pub unsafe extern "C" fn raftify_digest_write(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_digest_done(
     node: *mut NodeHandle,
     request: u64,

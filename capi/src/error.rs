@@ -1,6 +1,6 @@
 //! `raftify_error`: the error object, which describes a failed call in more detail than its status.
 
-use std::ffi::{c_char, CString};
+use std::ffi::{CString, c_char};
 
 use raftify_engine::{Error, ErrorCode};
 use serde_json::Value;
@@ -134,7 +134,7 @@ pub(crate) fn left_behind(what: &str) -> Error {
 ///
 /// Returns: static text, NUL-terminated; never freed.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn raftify_status_name(status: i32) -> *const c_char {
     let name = match ErrorCode::from_i32(status) {
         Some(code) => code.c_name(),
@@ -147,7 +147,7 @@ pub extern "C" fn raftify_status_name(status: i32) -> *const c_char {
 /// Returns the error's status code, or 0 for NULL.
 ///
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_error_code(error: *const ErrorObject) -> i32 {
     // SAFETY: NULL or a live error object (preface of the header).
     unsafe { error.as_ref() }.map_or(0, |error| error.code)
@@ -157,7 +157,7 @@ pub unsafe extern "C" fn raftify_error_code(error: *const ErrorObject) -> i32 {
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "" for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_error_message(error: *const ErrorObject) -> *const c_char {
     // SAFETY: NULL or a live error object (preface of the header).
     unsafe { error.as_ref() }.map_or(c"".as_ptr(), |error| error.message.as_ptr())
@@ -169,7 +169,7 @@ pub unsafe extern "C" fn raftify_error_message(error: *const ErrorObject) -> *co
 /// Returns: 1 if it is permanently committed; 0 if it is not and never will be; -1 if the outcome is
 ///   unknown, and for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_error_committed(error: *const ErrorObject) -> i32 {
     // SAFETY: NULL or a live error object (preface of the header).
     unsafe { error.as_ref() }.and_then(|error| error.committed).map_or(-1, i32::from)
@@ -180,7 +180,7 @@ pub unsafe extern "C" fn raftify_error_committed(error: *const ErrorObject) -> i
 ///
 /// Returns: 1 or 0; 0 for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_error_retryable(error: *const ErrorObject) -> i32 {
     // SAFETY: NULL or a live error object (preface of the header).
     unsafe { error.as_ref() }.map_or(0, |error| i32::from(error.retryable))
@@ -191,7 +191,7 @@ pub unsafe extern "C" fn raftify_error_retryable(error: *const ErrorObject) -> i
 ///
 /// Returns: above 0; 0 if no leader is known, and for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_error_leader_id(error: *const ErrorObject) -> u64 {
     // SAFETY: NULL or a live error object (preface of the header).
     unsafe { error.as_ref() }.map_or(0, |error| error.leader_id)
@@ -201,7 +201,7 @@ pub unsafe extern "C" fn raftify_error_leader_id(error: *const ErrorObject) -> u
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "" if no leader is known, and for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_error_leader_addr(error: *const ErrorObject) -> *const c_char {
     // SAFETY: NULL or a live error object (preface of the header).
     unsafe { error.as_ref() }.map_or(c"".as_ptr(), |error| error.leader_addr.as_ptr())
@@ -218,7 +218,7 @@ pub unsafe extern "C" fn raftify_error_leader_addr(error: *const ErrorObject) ->
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "null" for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_error_json(error: *const ErrorObject) -> *const c_char {
     // SAFETY: NULL or a live error object (preface of the header).
     unsafe { error.as_ref() }.map_or(c"null".as_ptr(), |error| error.json.as_ptr())
@@ -230,7 +230,7 @@ pub unsafe extern "C" fn raftify_error_json(error: *const ErrorObject) -> *const
 /// event: borrowed for the call; its `data` must still be valid, which it is until the next drain.
 /// Returns: owned, free with raftify_error_free; NULL for NULL and for a record without an error.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_event_error(event: *const Event) -> *mut ErrorObject {
     // SAFETY: NULL or a record that a drain has written (preface of the header).
     let Some(event) = (unsafe { event.as_ref() }).filter(|event| event.status != 0) else {
@@ -245,7 +245,7 @@ pub unsafe extern "C" fn raftify_event_error(event: *const Event) -> *mut ErrorO
 /// Frees an error object, and the strings obtained from it. NULL is ignored.
 ///
 /// Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_error_free(error: *mut ErrorObject) {
     if !error.is_null() {
         // SAFETY: created by Box::into_raw in this crate, and the caller frees it once (preface of the
@@ -257,7 +257,7 @@ pub unsafe extern "C" fn raftify_error_free(error: *mut ErrorObject) {
 /// Frees a string that this library returned through a `char **` parameter. NULL is ignored.
 ///
 /// Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_string_free(text: *mut c_char) {
     if !text.is_null() {
         // SAFETY: created by CString::into_raw, unchanged in length, and freed once (preface of the

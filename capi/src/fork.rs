@@ -54,7 +54,7 @@ fn close_raw(descriptor: i32) {
 ///
 /// Threads: the thread that forked, which is the child's only thread. Blocks: no; waits for no lock.
 ///   Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn raftify_after_fork_in_child() {
     let here = std::process::id();
     if CLOSED_IN.swap(here, Ordering::AcqRel) == here {

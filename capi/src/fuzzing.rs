@@ -2,8 +2,8 @@
 //! to run them. Not for use by applications.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
-use raftify_engine::machine::{ApplyBatch, MachineRequest, Outcome};
 use raftify_engine::Config;
+use raftify_engine::machine::{ApplyBatch, MachineRequest, Outcome};
 
 use crate::answers::unpack;
 use crate::error::{raftify_error_code, raftify_error_free, raftify_event_error};

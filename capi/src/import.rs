@@ -4,11 +4,11 @@ use std::ffi::c_char;
 use std::path::Path;
 
 use raftify_engine::Result;
-use raftify_interop::{import, ImportOptions};
+use raftify_interop::{ImportOptions, import};
 use serde_json::Value;
 
-use crate::error::{raftify_status, ErrorObject};
-use crate::node::{peers, Peer};
+use crate::error::{ErrorObject, raftify_status};
+use crate::node::{Peer, peers};
 use crate::panic::catch;
 use crate::pointer::{finish, hand_out_json, text};
 
@@ -32,7 +32,7 @@ use crate::pointer::{finish, hand_out_json, text};
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
 ///   DIRECTORY_IN_USE, CORRUPT_DATA, DISK_FULL, STORAGE. A failed call leaves no files behind.
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_import(
     old: *const c_char,
     old_len: usize,

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use raftify_engine::Result;
 
-use crate::error::{raftify_status, ErrorObject};
+use crate::error::{ErrorObject, raftify_status};
 use crate::panic::catch;
 use crate::pointer::{finish, hand_out_json, text};
 
@@ -30,7 +30,7 @@ use crate::pointer::{finish, hand_out_json, text};
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY,
 ///   CORRUPT_DATA, FORMAT_TOO_NEW. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_inspect(
     dir: *const c_char,
     len: usize,

@@ -4,7 +4,7 @@
 use raftify_engine::cluster::ClusterState;
 use raftify_engine::node::LogRecord;
 use raftify_engine::{Committed, Error};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 pub(crate) fn error(error: &Error) -> Value {
     let mut facts = json!({

@@ -33,7 +33,7 @@ const LAYOUTS: [&[usize]; 9] = [
 ///   field in declaration order.
 /// Returns: the total count of numbers, or 0 if there is no such struct.
 /// Threads: any. Blocks: no. Errors: none; if `out` is NULL, nothing is written. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_struct_layout(which: u32, out: *mut usize, capacity: usize) -> usize {
     let Some(layout) = usize::try_from(which).ok().and_then(|which| LAYOUTS.get(which)) else { return 0 };
     // SAFETY: NULL, or room for `capacity` numbers (preface of the header). The slice is no longer

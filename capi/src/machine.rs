@@ -9,7 +9,7 @@ use raftify_engine::verification::SliceDigest;
 use raftify_engine::{Error, ErrorCode, Result};
 
 use crate::error::raftify_status;
-use crate::panic::{catch, CallbackScope};
+use crate::panic::{CallbackScope, catch};
 use crate::pointer::{address_of, finish, invalid, null, place, slice, slice_mut};
 use crate::record::Entry;
 use crate::wake::{DestroyFn, UserData};
@@ -278,7 +278,7 @@ impl StateMachine for CMachine {
 /// data: copied; may be NULL if len is 0.
 /// Threads: the one that runs the function, until it returns. Blocks: no. Errors: INVALID_ARGUMENT (also
 ///   for an `i` beyond the batch). Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_results_set(
     results: *mut ResultsHandle,
     i: usize,
@@ -305,7 +305,7 @@ pub unsafe extern "C" fn raftify_results_set(
 /// Returns: 1 or higher; 0 if the application declares no versions ("versions" of raftify_config_set), and for
 ///   NULL.
 /// Threads: the one that runs `apply`, until it returns. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_results_version(results: *const ResultsHandle) -> u32 {
     // SAFETY: NULL, or the pointer passed to the running `apply`.
     unsafe { results.as_ref() }.map_or(0, |results| results.version)
@@ -325,7 +325,7 @@ pub(crate) fn outcome(failed: i32, data: &[u8]) -> raftify_engine::machine::Outc
 /// Threads: the one that runs `snapshot`, until it returns. Blocks: on the disk.
 /// Errors: disk errors (STORAGE, DISK_FULL), CLOSED; after an error the snapshot is discarded, whatever `snapshot`
 ///   returns. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_snapshot_write(
     writer: *mut SnapshotWriter,
     data: *const u8,
@@ -349,7 +349,7 @@ pub unsafe extern "C" fn raftify_snapshot_write(
 /// Threads: the one that runs `restore`, until it returns. Blocks: on the disk.
 /// Errors: CORRUPT_DATA, STORAGE, CLOSED; after an error the node stops, whatever `restore`
 ///   returns. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_snapshot_read(
     reader: *mut SnapshotReader,
     out: *mut u8,

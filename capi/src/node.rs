@@ -13,16 +13,16 @@ use raftify_engine::prepare::PrepareMode;
 use raftify_engine::tasks::TaskOutcome;
 use raftify_engine::{Error, ErrorCode, Result, Runtime};
 
-use crate::config::{copy, log_level, ConfigHandle};
-use crate::error::{left_behind, raftify_status, ErrorObject};
+use crate::config::{ConfigHandle, copy, log_level};
+use crate::error::{ErrorObject, left_behind, raftify_status};
 use crate::machine::{CMachine, Machine};
 use crate::open_requests::OpenRequests;
 use crate::panic::{catch, refuse_in_callback};
-use crate::pointer::{call, finish, free, hand_out, hand_out_json, invalid, live, place, slice, text, Handle};
+use crate::pointer::{Handle, call, finish, free, hand_out, hand_out_json, invalid, live, place, slice, text};
 use crate::queue::{Queue, QueueHandle};
 use crate::requests::RAFTIFY_TIMEOUT_DEFAULT;
-use crate::runtime::{RuntimeHandle, JOIN};
-use crate::sink::{left, next_number, NodeSink, Shutdown};
+use crate::runtime::{JOIN, RuntimeHandle};
+use crate::sink::{NodeSink, Shutdown, left, next_number};
 
 /// The default time that raftify_node_close allows for a graceful shutdown.
 const CLOSE: Duration = Duration::from_secs(5);
@@ -117,7 +117,7 @@ pub(crate) unsafe fn peers(peers: *const Peer, count: usize) -> Result<BTreeMap<
 ///   DIRECTORY_IN_USE, FORMAT_TOO_NEW, STATE_DIVERGED (the state machine's own state includes a command
 ///   whose outcome here differed from the majority's; the message explains how to replace that state),
 ///   TLS, CLOSED (the runtime has shut down), REENTRANT, FORKED, INTERNAL. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_node_start(
     runtime: *mut RuntimeHandle,
     queue: *mut QueueHandle,
@@ -218,7 +218,7 @@ fn open(
 ///
 /// Returns: a number greater than 0, or 0 for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
     // SAFETY: NULL or a live node (preface of the header).
     unsafe { live(node) }.map_or(0, |node| node.number)
@@ -305,7 +305,7 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, FORKED, INTERNAL.
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_node_status(
     node: *mut NodeHandle,
     out: *mut *mut c_char,
@@ -334,7 +334,7 @@ pub unsafe extern "C" fn raftify_node_status(
 /// level: UTF-8, borrowed for the call.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_node_set_log_level(
     node: *mut NodeHandle,
     level: *const c_char,
@@ -357,7 +357,7 @@ pub unsafe extern "C" fn raftify_node_set_log_level(
 /// name, value: UTF-8, borrowed for the call.
 /// error: optional; receives an error object that names the field, the value and how to fix it.
 /// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_node_set(
     node: *mut NodeHandle,
     name: *const c_char,
@@ -389,7 +389,7 @@ pub const RAFTIFY_TASK_STUCK: i32 = 2;
 /// reason: why it failed, and what to do; UTF-8, borrowed for the call. The first 1000 characters are kept.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.6.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_node_report_task(
     node: *mut NodeHandle,
     name: *const c_char,
@@ -425,7 +425,7 @@ pub unsafe extern "C" fn raftify_node_report_task(
 ///   leadership). After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
 /// Threads: any; not inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, REENTRANT, FORKED.
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_node_close(node: *mut NodeHandle, timeout_ms: i64) -> raftify_status {
     // SAFETY: NULL or a live node (preface of the header); no error slot.
     unsafe {
@@ -453,7 +453,7 @@ pub unsafe extern "C" fn raftify_node_close(node: *mut NodeHandle, timeout_ms: i
 ///   to a hung disk, or a callback that does not return); the thread is abandoned and the handle is
 ///   invalid. REENTRANT inside a callback; the call has no effect. FORKED in a forked child; the handle
 ///   is invalid. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_node_free(node: *mut NodeHandle) -> raftify_status {
     let end = |handle: &OpenNode| {
         let deadline = Instant::now().checked_add(JOIN).unwrap_or_else(Instant::now);

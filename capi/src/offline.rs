@@ -6,15 +6,15 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 
+use raftify_engine::Result;
 use raftify_engine::log::chunk::Chunk;
 use raftify_engine::offline::{
-    check, extract_replay, extract_state, rebuild, restore_log, Cancel, RebuildOptions, ReplayFrom, Target,
+    Cancel, RebuildOptions, ReplayFrom, Target, check, extract_replay, extract_state, rebuild, restore_log,
 };
-use raftify_engine::Result;
 use serde_json::Value;
 
-use crate::error::{raftify_status, ErrorObject};
-use crate::node::{peers, Peer};
+use crate::error::{ErrorObject, raftify_status};
+use crate::node::{Peer, peers};
 use crate::panic::catch;
 use crate::pointer::{finish, hand_out_json, invalid, slice, text};
 
@@ -37,7 +37,7 @@ use crate::pointer::{finish, hand_out_json, invalid, slice, text};
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY (the path is
 ///   none of these), FORMAT_TOO_NEW. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_check(
     path: *const c_char,
     len: usize,
@@ -58,7 +58,7 @@ pub unsafe extern "C" fn raftify_check(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, WRONG_DIRECTORY (it is not a backup),
 ///   CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. A failed call leaves no file behind. Since: 0.3.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_extract_state(
     backup: *const c_char,
     backup_len: usize,
@@ -95,7 +95,7 @@ pub unsafe extern "C" fn raftify_extract_state(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT (also if the node compacts its log faster
 ///   than it can be read), WRONG_DIRECTORY, CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. Since: 0.7.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_extract_replay(
     path: *const c_char,
     len: usize,
@@ -157,7 +157,7 @@ unsafe fn duplicate(descriptor: i32, name: &str) -> Result<File> {
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
 ///   DIRECTORY_IN_USE, CORRUPT_DATA, FORMAT_TOO_NEW, STATE_DIVERGED, DISK_FULL, STORAGE. A failed call
 ///   leaves no files behind. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_rebuild(
     from: *const c_char,
     from_len: usize,
@@ -210,7 +210,7 @@ pub unsafe extern "C" fn raftify_rebuild(
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CORRUPT_DATA, FORMAT_TOO_NEW. Since: 0.4.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_inspect_chunk(
     data: *const u8,
     len: usize,
@@ -248,7 +248,7 @@ pub unsafe extern "C" fn raftify_inspect_chunk(
 /// Threads: any. Blocks: on disk I/O. Errors: as for raftify_rebuild, and CLUSTER_MISMATCH and CLOSED.
 ///   CORRUPT_DATA names entries that are missing or belong to another log. INVALID_CONFIG reports a target
 ///   before the backup, after the last index or after a repair. Since: 0.4.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_restore_log(
     base: *const c_char,
     base_len: usize,

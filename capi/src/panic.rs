@@ -2,7 +2,7 @@
 //! that would wait for the callback that made it.
 
 use std::cell::Cell;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raftify_engine::{Committed, Error, ErrorCode, Result};
 

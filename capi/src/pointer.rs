@@ -14,7 +14,7 @@ use raftify_engine::request::Timeout;
 use raftify_engine::{Error, ErrorCode, Result};
 use serde_json::Value;
 
-use crate::error::{c_text, ErrorObject};
+use crate::error::{ErrorObject, c_text};
 use crate::handle_cell::HandleCell;
 use crate::panic::{catch, refuse_in_callback};
 

@@ -1,10 +1,10 @@
 //! The prepare step and the state quota for a state machine in pull form: the answers to PREPARE, and the state size.
 
+use raftify_engine::Result;
 use raftify_engine::machine::MachineAnswer;
 use raftify_engine::prepare::PrepareVerdict;
-use raftify_engine::Result;
 
-use crate::error::{raftify_status, ErrorObject};
+use crate::error::{ErrorObject, raftify_status};
 use crate::node::{NodeHandle, OpenNode};
 use crate::open_requests::Kind;
 use crate::pointer::{call, invalid, slice};
@@ -81,7 +81,7 @@ fn answer(node: &OpenNode, request: u64, verdicts: &[u8], in_transaction: bool) 
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_prepare_done(
     node: *mut NodeHandle,
     request: u64,
@@ -100,7 +100,7 @@ pub unsafe extern "C" fn raftify_prepare_done(
 ///
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: 0.3.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_prepare_done_in_transaction(
     node: *mut NodeHandle,
     request: u64,
@@ -117,7 +117,7 @@ pub unsafe extern "C" fn raftify_prepare_done_in_transaction(
 ///
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_prepare_wake(node: *mut NodeHandle, error: *mut *mut ErrorObject) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
     unsafe { call(node, error, |node| node.node().answer(MachineAnswer::Wake)) }
@@ -129,7 +129,7 @@ pub unsafe extern "C" fn raftify_prepare_wake(node: *mut NodeHandle, error: *mut
 ///
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.2.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_report_state_size(
     node: *mut NodeHandle,
     bytes: u64,

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use raftify_engine::node::LogRecord;
 use raftify_engine::{Error, ErrorCode, Result};
 
-use crate::error::{raftify_status, ErrorObject};
-use crate::panic::{catch, in_callback, refuse_in_callback, CallbackScope};
-use crate::pointer::{call, finish, free, hand_out, invalid, live, place, Handle};
-use crate::record::{Event, Payload, Record, RAFTIFY_EVENT_LOG};
+use crate::error::{ErrorObject, raftify_status};
+use crate::panic::{CallbackScope, catch, in_callback, refuse_in_callback};
+use crate::pointer::{Handle, call, finish, free, hand_out, invalid, live, place};
+use crate::record::{Event, Payload, RAFTIFY_EVENT_LOG, Record};
 use crate::wake::{Descriptor, DestroyFn, UserData, Wake, WakeFn};
 
 /// There is no signal: the owner polls, or calls raftify_queue_wait.
@@ -238,7 +238,7 @@ impl Handle for QueueHandle {
 /// out: receives the queue on success; owned, free with raftify_queue_free.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor is available). Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_queue_new(
     wake_kind: i32,
     wake: WakeFn,
@@ -257,7 +257,7 @@ pub unsafe extern "C" fn raftify_queue_new(
             (RAFTIFY_WAKE_FD, _) => Wake::Descriptor(Descriptor::new()?),
             (RAFTIFY_WAKE_CALLBACK, Some(wake)) => Wake::Callback(wake),
             (RAFTIFY_WAKE_CALLBACK, None) => {
-                return Err(invalid("wake is NULL, but wake_kind is RAFTIFY_WAKE_CALLBACK"))
+                return Err(invalid("wake is NULL, but wake_kind is RAFTIFY_WAKE_CALLBACK"));
             }
             (other, _) => return Err(invalid(format!("wake_kind is {other}; use one of RAFTIFY_WAKE_*"))),
         };
@@ -274,7 +274,7 @@ pub unsafe extern "C" fn raftify_queue_new(
 /// Returns: the descriptor, which lives as long as the queue; -1 if the queue does not use RAFTIFY_WAKE_FD,
 ///   for NULL, and in a forked child.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_queue_fd(queue: *const QueueHandle) -> i32 {
     // SAFETY: NULL or a live queue (preface of the header).
     match unsafe { live(queue) }.as_ref().map(|queue| &queue.wake) {
@@ -290,7 +290,7 @@ pub unsafe extern "C" fn raftify_queue_fd(queue: *const QueueHandle) -> i32 {
 /// Returns: the number of records; 0 if the queue is empty, for NULL, for capacity 0, inside a callback,
 ///   and in a forked child.
 /// Threads: any, but one at a time per queue. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_queue_drain(queue: *mut QueueHandle, out: *mut Event, capacity: usize) -> usize {
     if out.is_null() || in_callback() {
         return 0;
@@ -315,7 +315,7 @@ pub unsafe extern "C" fn raftify_queue_drain(queue: *mut QueueHandle, out: *mut 
 ///
 /// Returns: the count; 0 for NULL and in a forked child.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_queue_len(queue: *const QueueHandle) -> usize {
     // SAFETY: NULL or a live queue (preface of the header).
     unsafe { live(queue) }.map_or(0, |queue| queue.len())
@@ -328,7 +328,7 @@ pub unsafe extern "C" fn raftify_queue_len(queue: *const QueueHandle) -> usize {
 /// Returns: 0 when there is a record; RAFTIFY_ERR_TIMEOUT; RAFTIFY_ERR_CLOSED once the queue is freed,
 ///   which releases all waiting threads; INVALID_ARGUMENT for NULL; REENTRANT inside a callback; FORKED.
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_queue_wait(queue: *mut QueueHandle, timeout_ms: i64) -> raftify_status {
     // SAFETY: NULL or a live queue (preface of the header); no error slot.
     unsafe {
@@ -346,7 +346,7 @@ pub unsafe extern "C" fn raftify_queue_wait(queue: *mut QueueHandle, timeout_ms:
 /// Threads: any, but not while another thread uses record data. Blocks: no.
 /// Returns: 0; CLOSED if it was already freed; REENTRANT inside a callback, where the call has no effect;
 ///   FORKED in a forked child, where the handle is invalid. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_queue_free(queue: *mut QueueHandle) -> raftify_status {
     let end = |queue: &Arc<Queue>| {
         queue.retire();

@@ -398,7 +398,7 @@ impl Record {
 /// event: borrowed for the call.
 /// Returns: 1 or higher; 0 if the application declares no versions, for other records, and for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_event_version(event: *const Event) -> u32 {
     // SAFETY: NULL or a record (preface of the header).
     unsafe { event.as_ref() }.map_or(0, |event| event.reserved)

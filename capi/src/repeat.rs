@@ -6,8 +6,8 @@ use bytes::Bytes;
 use raftify_engine::client::{Repeat, Schedule};
 
 use crate::client::{ClientHandle, OpenClient};
-use crate::error::{raftify_status, ErrorObject};
-use crate::pointer::{call, free, hand_out, invalid, place, slice, slice_mut, Handle};
+use crate::error::{ErrorObject, raftify_status};
+use crate::pointer::{Handle, call, free, hand_out, invalid, place, slice, slice_mut};
 
 /// A command that a client proposes at intervals, even while none of your threads can run. Use it to
 /// renew a lease during a long garbage collection, or while an interpreter is locked.
@@ -31,7 +31,7 @@ impl Handle for RepeatHandle {
 /// out: receives the handle on success; owned, free with raftify_repeat_free.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.3.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_repeat_new(
     client: *mut ClientHandle,
     data: *const u8,
@@ -64,7 +64,7 @@ pub unsafe extern "C" fn raftify_repeat_new(
 /// len: receives the length of the whole result, which may exceed capacity.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.3.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_repeat_latest(
     repeat: *const RepeatHandle,
     sent_after_ms: *mut i64,
@@ -96,7 +96,7 @@ pub unsafe extern "C" fn raftify_repeat_latest(
 /// Threads: any; not inside a callback. Blocks: no.
 /// Returns: 0 on success. CLOSED if the handle was already freed. REENTRANT inside a callback; the call
 ///   has no effect. FORKED in a forked child; the handle is invalid. Since: 0.3.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_repeat_free(repeat: *mut RepeatHandle) -> raftify_status {
     // SAFETY: NULL or a live handle, given back once (preface of the header).
     unsafe { free(repeat, |_| Ok(())) }

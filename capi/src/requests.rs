@@ -3,11 +3,11 @@
 use std::ffi::c_char;
 
 use bytes::Bytes;
+use raftify_engine::Result;
 use raftify_engine::request::{MemberChange as Change, Query, Request, Ticket};
 use raftify_engine::shared_buffer::SharedBuffer;
-use raftify_engine::Result;
 
-use crate::error::{raftify_status, ErrorObject};
+use crate::error::{ErrorObject, raftify_status};
 use crate::node::NodeHandle;
 use crate::pointer::{call, invalid, slice, text, timeout, token};
 
@@ -108,7 +108,7 @@ pub(crate) unsafe fn submit(
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_propose(
     node: *mut NodeHandle,
     token: u64,
@@ -132,7 +132,7 @@ pub unsafe extern "C" fn raftify_propose(
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_propose_many(
     node: *mut NodeHandle,
     proposals: *const Proposal,
@@ -169,7 +169,7 @@ pub unsafe extern "C" fn raftify_propose_many(
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_propose_row(
     node: *mut NodeHandle,
     first_token: u64,
@@ -197,7 +197,7 @@ pub unsafe extern "C" fn raftify_propose_row(
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: 0.7.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_propose_each_row(
     node: *mut NodeHandle,
     first_token: u64,
@@ -248,7 +248,7 @@ pub(crate) fn row(first_token: u64, data: &[u8], lens: &[u64]) -> Result<Vec<(u6
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_propose_in_session(
     node: *mut NodeHandle,
     token: u64,
@@ -273,7 +273,7 @@ pub unsafe extern "C" fn raftify_propose_in_session(
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_propose_in_session_row(
     node: *mut NodeHandle,
     first_token: u64,
@@ -303,7 +303,7 @@ pub unsafe extern "C" fn raftify_propose_in_session_row(
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_withdraw(
     node: *mut NodeHandle,
     tokens: *const u64,
@@ -321,7 +321,7 @@ pub unsafe extern "C" fn raftify_withdraw(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_read(
     node: *mut NodeHandle,
     token: u64,
@@ -338,7 +338,7 @@ pub unsafe extern "C" fn raftify_read(
 /// timeout_ms, error: as for raftify_propose; they apply to the whole batch.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_read_many(
     node: *mut NodeHandle,
     tokens: *const u64,
@@ -376,7 +376,7 @@ pub unsafe extern "C" fn raftify_read_many(
 /// Errors in the COMPLETION include: APPLY_FAILED, with the state machine's error message; TIMEOUT, also
 ///   if the application did not answer; INVALID_ARGUMENT if it does not answer queries; RESULT_LOST if
 ///   the answer is too large. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_query(
     node: *mut NodeHandle,
     token: u64,
@@ -408,7 +408,7 @@ pub(crate) unsafe fn query(data: *const u8, len: usize, not_before: u64, seen: *
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_reserve_id(
     node: *mut NodeHandle,
     token: u64,
@@ -435,7 +435,7 @@ pub unsafe extern "C" fn raftify_reserve_id(
 /// token, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_join(
     node: *mut NodeHandle,
     token: u64,
@@ -462,7 +462,7 @@ pub unsafe extern "C" fn raftify_join(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_change_members(
     node: *mut NodeHandle,
     token: u64,
@@ -482,7 +482,7 @@ pub unsafe extern "C" fn raftify_change_members(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_leave(
     node: *mut NodeHandle,
     token: u64,
@@ -499,7 +499,7 @@ pub unsafe extern "C" fn raftify_leave(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_transfer_leader(
     node: *mut NodeHandle,
     token: u64,
@@ -517,7 +517,7 @@ pub unsafe extern "C" fn raftify_transfer_leader(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_step_down(
     node: *mut NodeHandle,
     token: u64,
@@ -534,7 +534,7 @@ pub unsafe extern "C" fn raftify_step_down(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_snapshot(
     node: *mut NodeHandle,
     token: u64,
@@ -557,7 +557,7 @@ pub unsafe extern "C" fn raftify_snapshot(
 /// timeout_ms: the node waits for other members for at most half of it. The default is "conf_change_request_timeout".
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.6.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_prepare_stop(
     node: *mut NodeHandle,
     token: u64,
@@ -576,7 +576,7 @@ pub unsafe extern "C" fn raftify_prepare_stop(
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED; in the COMPLETION: INVALID_ARGUMENT if it cannot be decoded. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_send_message(
     node: *mut NodeHandle,
     token: u64,

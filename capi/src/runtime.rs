@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use raftify_engine::{Result, Runtime};
 
-use crate::error::{left_behind, raftify_status, ErrorObject};
+use crate::error::{ErrorObject, left_behind, raftify_status};
 use crate::panic::catch;
-use crate::pointer::{finish, free, hand_out, invalid, place, Handle};
+use crate::pointer::{Handle, finish, free, hand_out, invalid, place};
 
 /// How long a `*_free` function waits for threads to exit.
 pub(crate) const JOIN: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ impl Handle for RuntimeHandle {
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (out of threads or file descriptors).
 ///   Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_runtime_new(
     out: *mut *mut RuntimeHandle,
     error: *mut *mut ErrorObject,
@@ -59,7 +59,7 @@ pub unsafe extern "C" fn raftify_runtime_new(
 ///   still uses it, or REENTRANT inside a callback; in both cases the call has no effect. TIMEOUT if the
 ///   thread did not exit; the thread is abandoned and the handle is invalid. FORKED in a forked child;
 ///   the handle is invalid. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_runtime_free(runtime: *mut RuntimeHandle) -> raftify_status {
     let end = |runtime: &Arc<Runtime>| {
         if runtime.shutdown(JOIN) {

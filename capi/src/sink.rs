@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftify_engine::Result;
 use raftify_engine::client::ClientSink;
 use raftify_engine::machine::{MachineQuery, MachineRequest};
 use raftify_engine::machine_thread::MachineThread;
 use raftify_engine::node::{LogRecord, Sink};
 use raftify_engine::request::Completion;
 use raftify_engine::status::Event;
-use raftify_engine::Result;
 use slog::{FilterLevel, Level};
 
 use crate::open_requests::OpenRequests;

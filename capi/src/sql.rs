@@ -12,7 +12,7 @@ pub struct SqlBytes {
 
 type SqlCallback = unsafe extern "C" fn(*const u8, usize, *mut SqlBytes);
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_sql_call(
     request: *const u8,
     len: usize,
@@ -40,7 +40,7 @@ pub unsafe extern "C" fn raftify_sql_call(
     status
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_sql_free(reply: *mut SqlBytes) {
     // SAFETY: the pointer is NULL, or valid for the call.
     let Some(reply) = (unsafe { reply.as_mut() }).filter(|reply| !reply.data.is_null()) else { return };

@@ -18,7 +18,7 @@ pub const RAFTIFY_VERSION_PATCH: u32 = 0;
 /// before any other call.
 ///
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn raftify_abi_version() -> u32 {
     RAFTIFY_ABI_VERSION
 }
@@ -27,7 +27,7 @@ pub extern "C" fn raftify_abi_version() -> u32 {
 ///
 /// Returns: a static, NUL-terminated string; do not free it.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn raftify_version() -> *const c_char {
     concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()
 }
@@ -35,7 +35,7 @@ pub extern "C" fn raftify_version() -> *const c_char {
 /// Returns 1 if the loaded library is a development build, which is not optimised, and otherwise 0.
 ///
 /// Threads: any. Blocks: no. Errors: none. Since: 0.5.0.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn raftify_is_development_build() -> u32 {
     cfg!(debug_assertions).into()
 }

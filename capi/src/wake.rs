@@ -74,7 +74,7 @@ impl Descriptor {
 
     #[cfg(any(target_os = "linux", target_os = "android"))]
     fn open() -> Result<Self, Errno> {
-        use rustix::event::{eventfd, EventfdFlags};
+        use rustix::event::{EventfdFlags, eventfd};
         Ok(Self::of(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?, None))
     }
 
@@ -85,8 +85,8 @@ impl Descriptor {
 
     #[cfg(any(test, not(any(target_os = "linux", target_os = "android"))))]
     fn open_pipe() -> Result<Self, Errno> {
-        use rustix::fs::{fcntl_setfl, OFlags};
-        use rustix::io::{fcntl_setfd, FdFlags};
+        use rustix::fs::{OFlags, fcntl_setfl};
+        use rustix::io::{FdFlags, fcntl_setfd};
         let (read, write) = rustix::pipe::pipe()?;
         for end in [&read, &write] {
             fcntl_setfd(end, FdFlags::CLOEXEC)?;
@@ -122,7 +122,7 @@ impl Descriptor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustix::event::{poll, PollFd, PollFlags, Timespec};
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     fn readable(descriptor: &Descriptor) -> bool {
         let mut polled = [PollFd::new(&descriptor.read, PollFlags::IN)];

@@ -9,8 +9,8 @@ use std::ptr::null_mut;
 
 use common::*;
 use raftify_capi::*;
-use raftify_engine::log::DirectoryLock;
 use raftify_engine::ErrorCode;
+use raftify_engine::log::DirectoryLock;
 
 /// Checks from the child how the parent's handles behave. It uses no test macro: a panic there
 /// would unwind into the harness of a process that is not whole.

@@ -122,7 +122,7 @@ fn the_header_lists_each_setting_with_its_default() {
         let mut config = defaults.clone();
         match (name, default) {
             ("applied_index" | "leader_timeout" | "connect_to", "-") | ("log_level", "info") | ("session", "false") => {
-                continue
+                continue;
             }
             ("election_timeout" | "heartbeat_interval", "-") => continue,
             (_, "-") => config.set(name, "").unwrap(),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raftify_engine::cluster::ClusterState;
-use raftify_engine::core::{founding_digest, new_log, Core, CoreOptions, PeerMessage};
+use raftify_engine::core::{Core, CoreOptions, PeerMessage, founding_digest, new_log};
 use raftify_engine::log::{Identity, LogState};
 use raftify_engine::machine::{MachineAnswer, MachineRequest};
 use raftify_engine::{Config, NodeId, Uid};

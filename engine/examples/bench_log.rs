@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::HardState;
 use raftify_engine::entry::Entry;
 use raftify_engine::log::{
-    open_or_create, ClusterRecord, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta,
+    ClusterRecord, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta, open_or_create,
 };
 use raftify_engine::{ClusterState, LogEngine, Uid};
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use raftify_core::ErrorCode;
 use raftify_core::types::budget::{Account, Budget};
 use raftify_core::types::request::{Attempt, InSession, Reply, Request, Token};
-use raftify_core::ErrorCode;
 
 use crate::restarts::{ask, cluster};
 use crate::sim::act::Act;

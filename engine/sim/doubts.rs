@@ -7,7 +7,7 @@ use crate::restarts::ask;
 use crate::sim::act::Act;
 use crate::sim::client_state::Op;
 use crate::sim::draws::Draws;
-use crate::sim::machine::{raises, SCRIPTED};
+use crate::sim::machine::{SCRIPTED, raises};
 use crate::sim::profile::Profile;
 use crate::sim::replies::FALSE_REJECTIONS;
 use crate::sim::run::{drawing, finish, live};

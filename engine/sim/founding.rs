@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raftify_core::ErrorCode;
 use raftify_core::types::cluster::ClusterState;
 use raftify_core::types::status::Role;
-use raftify_core::ErrorCode;
 
 use crate::sim::act::{Act, Alter};
 use crate::sim::event::Event;

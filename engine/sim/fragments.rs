@@ -1,9 +1,9 @@
 //! Scenarios for commands that span entries (S34, fragments). The simulated state machine checks that each command is
 //! applied with exactly its own fragments, and the oracle that none is applied twice.
 
+use raftify_core::FRAGMENT_FORMAT;
 use raftify_core::types::prepare::PrepareMode;
 use raftify_core::types::request::{Reply, Request};
-use raftify_core::FRAGMENT_FORMAT;
 use raftify_core::{Committed, Error, ErrorCode};
 
 use crate::sim::act::Act;

@@ -8,7 +8,7 @@ use raftify_core::types::handover::Reason;
 use raftify_core::types::request::Token;
 use raftify_core::{Error, ErrorCode};
 
-use crate::restarts::{cluster, core, NEVER};
+use crate::restarts::{NEVER, cluster, core};
 use crate::sim::act::Act;
 use crate::sim::profile::Profile;
 use crate::sim::units::{MILLI, SECOND};

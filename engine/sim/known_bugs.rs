@@ -10,10 +10,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use raftify_core::known_bugs::{put_back, Bug};
+use raftify_core::known_bugs::{Bug, put_back};
 
 use crate::sim::profile::Sabotage;
-use crate::sim::record::{try_seed, Failure};
+use crate::sim::record::{Failure, try_seed};
 use crate::sim::shrink::Shrinker;
 
 /// A known fault: in the core, or in the simulator's own disk and operator.

@@ -6,7 +6,7 @@ use raftify_core::types::prepare::PrepareMode;
 use raftify_core::types::request::{Reply, Token};
 use raftify_core::{Committed, ErrorCode, PREPARE_FORMAT};
 
-use crate::restarts::{core, NEVER};
+use crate::restarts::{NEVER, core};
 use crate::sim::act::Act;
 use crate::sim::client_state::Op;
 use crate::sim::profile::Profile;

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use raftify_core::ErrorCode;
 use raftify_core::types::budget::{Account, Budget};
 use raftify_core::types::request::{Attempt, InSession, Reply, Request, Token};
-use raftify_core::ErrorCode;
 
 use crate::departures::{applied, started};
 use crate::restarts::ask;

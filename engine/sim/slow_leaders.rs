@@ -5,7 +5,7 @@ use std::time::Duration;
 use raftify_core::types::handover::{Direction, Reason};
 use raftify_core::types::request::Request;
 
-use crate::restarts::{ask, cluster, core, stop, NEVER};
+use crate::restarts::{NEVER, ask, cluster, core, stop};
 use crate::sim::act::Act;
 use crate::sim::profile::Profile;
 use crate::sim::units::{MILLI, SECOND};

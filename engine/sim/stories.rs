@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raftify_core::Committed;
 use raftify_core::types::request::{Reply, Request};
 use raftify_core::types::status::Role;
 use raftify_core::types::verification::RepairPhase;
-use raftify_core::Committed;
 
 use crate::sim::act::{Act, Alter};
 use crate::sim::client_state::Op;

@@ -1,9 +1,9 @@
 //! Scenarios for the switch to a version that needs the same bytes on every node (S35, switch). The oracle checks that
 //! all nodes apply later commands to the same bytes.
 
-use raftify_core::types::request::Request;
 use raftify_core::ClusterState;
 use raftify_core::ErrorCode;
+use raftify_core::types::request::Request;
 
 use crate::sim::act::Act;
 use crate::sim::client_state::Op;

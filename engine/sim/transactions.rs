@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use raftify_core::PREPARE_FORMAT;
 use raftify_core::types::prepare::PrepareMode;
 use raftify_core::types::request::{Reply, Request};
-use raftify_core::PREPARE_FORMAT;
 use raftify_core::{Committed, ErrorCode};
 
 use crate::sim::client_state::Op;
-use crate::sim::machine::{is_statement, Transaction};
+use crate::sim::machine::{Transaction, is_statement};
 use crate::sim::profile::Profile;
 use crate::sim::run::finish;
 use crate::sim::units::{MILLI, SECOND};

@@ -44,13 +44,13 @@ mod slow_query;
 mod timing;
 
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, Notify};
-use tokio::time::{sleep, Instant};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep};
 
 use backup::Transfer;
 use call::was_removed;
@@ -72,12 +72,12 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Timeout, Token};
 use crate::sys::paths;
 use crate::sys::runtime::Runtime;
+use crate::transport::TlsFiles;
 use crate::transport::connection::connect::connect;
 use crate::transport::connection::host_names::HostNames;
-use crate::transport::rpc::client::{ask, changes_nothing, Sent};
+use crate::transport::rpc::client::{Sent, ask, changes_nothing};
 use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::tls::Tls;
-use crate::transport::TlsFiles;
 
 /// The maximum number of pending requests per client. Further requests fail with `Overloaded`.
 const MAX_PENDING: usize = 100_000;

@@ -1,8 +1,8 @@
 //! Tests of the client with nodes whose answers are scripted.
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicBool;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 
 use tokio::io::AsyncWriteExt;
 
@@ -13,7 +13,7 @@ use crate::request::Completion;
 use crate::request::Ticket;
 use crate::sys::locks::lock;
 use crate::transport::tests::run as in_runtime;
-use crate::transport::tls::test_ca::{write, Ca};
+use crate::transport::tls::test_ca::{Ca, write};
 use crate::transport::{AnswerSlot, Incoming, IntakeFile, SnapshotIntake, Transport, TransportConfig};
 use crate::wire::SnapshotHeader;
 

@@ -31,7 +31,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
-    use prost::encoding::{encode_key, encode_varint, WireType};
+    use prost::encoding::{WireType, encode_key, encode_varint};
 
     /// Returns the settings of a test. Its bytes are the same each time. `PROPTEST_RNG_SEED` gives
     /// others, and `PROPTEST_CASES` more.

@@ -12,9 +12,9 @@
 //!   [`MachineThread::stop`].
 //! - It is dropped on its own thread, exactly once, before `on_end` runs.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{channel, Receiver, Sender};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::machine::{ApplyBatch, MachineAnswer, MachineQuery, MachineRequest, Outcome};
 use crate::node::Node;
 use crate::prepare::{PrepareVerdict, Proposal};
-use crate::query_turns::{commands_resume_at, QueryStep, QueryTurns};
+use crate::query_turns::{QueryStep, QueryTurns, commands_resume_at};
 use crate::verification::SliceDigest;
 
 /// The chunk size, in bytes, for buffering a state machine's small writes and reads.

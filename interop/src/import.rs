@@ -18,17 +18,17 @@ use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry, EntryType, HardState,
 };
 use raftify_engine::address;
-use raftify_engine::core::{founding_digest, new_log, FOUNDING_INDEX};
+use raftify_engine::core::{FOUNDING_INDEX, founding_digest, new_log};
 use raftify_engine::log::{self, ClusterRecord, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta};
 use raftify_engine::snapshots::SnapshotDir;
 use raftify_engine::sys::random::{random_u64, random_uid};
 use raftify_engine::wire::MembershipContext;
 use raftify_engine::{ClusterState, Error, ErrorCode, Member, NodeId, Result, Uid};
-use rustix::process::{fcntl_getlk, Flock, FlockType};
-use serde_json::{json, Value as Json};
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+use serde_json::{Value as Json, json};
 
-use crate::plan::{plan, Plan, Stamp};
-use crate::upstream::{read, Directory, UpstreamLog};
+use crate::plan::{Plan, Stamp, plan};
+use crate::upstream::{Directory, UpstreamLog, read};
 
 /// The most bytes of data, and the most entries, in one write.
 const WRITE_BYTES: usize = 8 << 20;

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use raft::eraftpb::Entry;
-use raftify_engine::log::{entry_type_name, hex};
 use raftify_engine::Result;
-use serde_json::{json, Map, Value as Json};
+use raftify_engine::log::{entry_type_name, hex};
+use serde_json::{Map, Value as Json, json};
 
-use crate::upstream::{peers, Directory};
+use crate::upstream::{Directory, peers};
 
 /// The number of entries per read. It is small, so that a live node does not have to pause for the whole log.
 const PART: u64 = 64;

@@ -18,6 +18,6 @@ mod inspect;
 mod plan;
 mod upstream;
 
-pub use import::{import, ImportOptions, ImportReport};
+pub use import::{ImportOptions, ImportReport, import};
 pub use inspect::inspect;
-pub use upstream::{is_upstream, read, UpstreamLog, UpstreamSnapshot};
+pub use upstream::{UpstreamLog, UpstreamSnapshot, is_upstream, read};

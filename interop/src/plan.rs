@@ -9,7 +9,7 @@
 use std::path::Path;
 
 use raft::eraftpb::{Entry, EntryType};
-use raftify_engine::core::{Context, EntryKind, Origin, FOUNDING_INDEX, FOUNDING_TERM};
+use raftify_engine::core::{Context, EntryKind, FOUNDING_INDEX, FOUNDING_TERM, Origin};
 use raftify_engine::{Error, ErrorCode, Result};
 
 use crate::upstream::{UpstreamLog, UpstreamSnapshot};

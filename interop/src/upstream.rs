@@ -6,7 +6,7 @@ use std::path::Path;
 
 use prost_raft::Message;
 use raft::eraftpb::{ConfChangeType, ConfState, Entry, HardState, Snapshot};
-use raftify_engine::log::lmdb_reading::{database, scan, PageFile, Root, Tree};
+use raftify_engine::log::lmdb_reading::{PageFile, Root, Tree, database, scan};
 use raftify_engine::{Error, ErrorCode, Result};
 
 use crate::format;
@@ -124,11 +124,7 @@ impl Directory {
             let of = |name| database(&directory.pages, root, name);
             Ok(of(format::ENTRIES)?.is_some() && of(format::META)?.is_some())
         })?;
-        if both {
-            Ok(directory)
-        } else {
-            Err(stranger("its database belongs to another application"))
-        }
+        if both { Ok(directory) } else { Err(stranger("its database belongs to another application")) }
     }
 
     /// Retries `read` until no concurrent commit can have changed the pages that it read.
@@ -188,11 +184,7 @@ impl Directory {
             if limit > 0 {
                 self.entries_at(root, from, &mut |entry| {
                     entries.push(entry);
-                    if entries.len() < limit {
-                        ControlFlow::Continue(())
-                    } else {
-                        ControlFlow::Break(())
-                    }
+                    if entries.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
                 })?;
             }
             Ok(entries)

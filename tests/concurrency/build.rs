@@ -13,7 +13,7 @@ use std::{env, fs};
 
 #[path = "mistakes.rs"]
 mod mistakes;
-use mistakes::{Mistake, MISTAKES};
+use mistakes::{MISTAKES, Mistake};
 
 /// The sources under test, by module name, and whether they belong to capi (whose `crate::` is the variant itself)
 /// or to the engine (whose `crate::` is the engine as built).
@@ -107,7 +107,7 @@ fn translate(world: &str, module: &str, path: &str, text: &str) -> String {
     // A variant does not include the sources' own tests.
     let own = ["#[cfg(test)]\nmod tests", "#[cfg(test)]\n#[path"];
     let text = own.iter().fold(text, |text, tests| text.split(tests).next().unwrap_or_default());
-    let mut text = text.replace("#[no_mangle]\n", "");
+    let mut text = text.replace("#[unsafe(no_mangle)]\n", "");
     let home = if path.starts_with("engine/") { "raftify_engine::".into() } else { format!("crate::{world}::") };
     text = text.replace("crate::", &home);
     text = text.replace("raftify_engine::machine_thread::", &format!("crate::{world}::machine_thread::"));

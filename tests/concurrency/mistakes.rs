@@ -48,12 +48,18 @@ pub const MISTAKES: [Mistake; 19] = [
     Mistake {
         name: "drain_leaves_without_a_signal",
         file: QUEUE,
-        changes: &[("        if state.records.is_empty() {\n            drop(state);", "        if true {\n            drop(state);")],
+        changes: &[(
+            "        if state.records.is_empty() {\n            drop(state);",
+            "        if true {\n            drop(state);",
+        )],
     },
     Mistake {
         name: "one_waiter_told",
         file: QUEUE,
-        changes: &[("            self.filled.notify_all();\n        }\n        if let", "            self.filled.notify_one();\n        }\n        if let")],
+        changes: &[(
+            "            self.filled.notify_all();\n        }\n        if let",
+            "            self.filled.notify_one();\n        }\n        if let",
+        )],
     },
     Mistake {
         name: "waiter_not_counted",
@@ -68,7 +74,10 @@ pub const MISTAKES: [Mistake; 19] = [
     Mistake {
         name: "wait_lets_go_between_look_and_sleep",
         file: QUEUE,
-        changes: &[("            state = match left {", "            drop(state);\n            state = self.lock();\n            state = match left {")],
+        changes: &[(
+            "            state = match left {",
+            "            drop(state);\n            state = self.lock();\n            state = match left {",
+        )],
     },
     Mistake {
         name: "closed_while_the_machine_lives",
@@ -88,9 +97,10 @@ pub const MISTAKES: [Mistake; 19] = [
     Mistake {
         name: "answered_in_two_steps",
         file: "capi/src/open_requests.rs",
-        changes: &[
-            ("        state.open.remove(&id);\n", "        drop(state);\n        state = self.lock();\n        state.open.remove(&id);\n"),
-        ],
+        changes: &[(
+            "        state.open.remove(&id);\n",
+            "        drop(state);\n        state = self.lock();\n        state.open.remove(&id);\n",
+        )],
     },
     Mistake {
         name: "end_before_the_machine_is_dropped",

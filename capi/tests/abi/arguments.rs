@@ -1,7 +1,7 @@
 //! Tests of wrong arguments: every function refuses NULL, short and wrong arguments by name, and
 //! does not write to its out parameters.
 
-use std::ffi::{c_void, CStr};
+use std::ffi::{CStr, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::atomic::{AtomicUsize, Ordering};
 

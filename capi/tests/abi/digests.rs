@@ -5,7 +5,7 @@ use std::ptr::{null, null_mut};
 
 use crate::common::*;
 use raftify_capi::*;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 fn digest_of(part: &MachineDigestPart, next: &[u8]) -> MachineDigest {
     MachineDigest { parts: part, count: 1, next: next.as_ptr(), next_len: next.len(), ..unsafe { std::mem::zeroed() } }

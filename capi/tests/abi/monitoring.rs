@@ -2,7 +2,7 @@
 
 use std::ptr::null;
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::common::*;
 

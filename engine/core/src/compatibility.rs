@@ -6,7 +6,7 @@ use crate::local::Local;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::log_state::SnapshotMeta;
-use crate::types::machine_version::{knows, MachineVersion, SWITCH_FORMAT};
+use crate::types::machine_version::{MachineVersion, SWITCH_FORMAT, knows};
 
 /// The library formats of a node's state machine.
 #[derive(Clone, Copy, Debug)]

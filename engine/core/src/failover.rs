@@ -17,9 +17,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use raft::eraftpb::Message;
-use raft::{StateRole, INVALID_ID};
+use raft::{INVALID_ID, StateRole};
 
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;

@@ -14,7 +14,7 @@ use super::{Actions, Context, Core, EntryKind, IncomingMessage, Origin};
 use crate::apply::sessions::Sessions;
 use crate::membership::change::{Change, Step};
 use crate::types::cluster::{Member, NodeId, Uid};
-use crate::types::counting_allocator::{bounded, PER_BYTE, ROOM};
+use crate::types::counting_allocator::{PER_BYTE, ROOM, bounded};
 use crate::types::entry::{Entry, EntryContext};
 use crate::types::entry_context::{in_session, note_session};
 use crate::types::machine::{MachineAnswer, MachineRequest};
@@ -23,7 +23,7 @@ use crate::types::request::{InSession, MemberChange, Request};
 use crate::types::roll_call::{History, Present, TermStart};
 use crate::types::wire::{
     DigestAnswer, DigestMark, DigestReport, Forward, ForwardAnswer, ForwardedProposal, Hello, MembershipContext,
-    Welcome, PROTOCOL_VERSION,
+    PROTOCOL_VERSION, Welcome,
 };
 
 /// Decodes an entry's context, which the library stores next to a command. It must either round-trip exactly

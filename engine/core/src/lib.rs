@@ -67,25 +67,25 @@ mod verification;
 pub use crate::actions::{Actions, Fetch, Outbound, PeerMessage, SnapshotSend};
 pub use crate::apply::session_notes::SessionNotes;
 pub use crate::apply::sessions::open_sessions;
-pub use crate::clock::{answer_margin, Micros};
+pub use crate::clock::{Micros, answer_margin};
+pub use crate::core::Core;
 pub use crate::core::replay::Replay;
 pub use crate::core::settings::after_setting;
-pub use crate::core::start::{new_log, CoreOptions};
+pub use crate::core::start::{CoreOptions, new_log};
 pub use crate::core::status::Positions;
-pub use crate::core::Core;
 pub use crate::disk::Disk;
 pub use crate::log_cache::entry_slice::{Append, EntrySlice};
 pub use crate::peers::bootstrap::{founder_is_fresh, founding_digest};
 pub use crate::peers::copies::{Probe, Screening};
 pub use crate::requests::leader_transfer::BeforeClose;
-pub use crate::result_digest::notes::{noted_applied, MAX_NOTES};
+pub use crate::result_digest::notes::{MAX_NOTES, noted_applied};
 pub use crate::rng::Rng;
 pub use crate::snapshot::SnapshotFile;
 pub use crate::switch::confirmed_copy;
 pub use crate::types::cluster::{ClusterState, NodeId};
 pub use crate::types::config::Config;
 pub use crate::types::entry_context::{
-    in_session, is_too_new, note_session, opened_session, opening_index, Context, Origin,
+    Context, Origin, in_session, is_too_new, note_session, opened_session, opening_index,
 };
 pub use crate::types::entry_kind::{AdminCommand, EntryKind};
 pub use crate::types::error::{Committed, Error, ErrorCode};

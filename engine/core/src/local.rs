@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::config::Config;
 use crate::types::disk::{DiskRoom, Room};

@@ -29,7 +29,7 @@ use crate::types::entry_context::{Context, Founding};
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::ids::nodes;
-use crate::types::machine_version::{knows, numbers, MachineVersion, MAX_KNOWN};
+use crate::types::machine_version::{MAX_KNOWN, MachineVersion, knows, numbers};
 use crate::types::status::{Event, VersionStatus};
 use crate::types::wire::Hello;
 

@@ -10,7 +10,7 @@ use crate::types::error::Committed;
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::machine_version::parse;
 use crate::types::request::{Reply, Request};
-use crate::types::wire::{Verdict, PROTOCOL_VERSION};
+use crate::types::wire::{PROTOCOL_VERSION, Verdict};
 use crate::{Config, Core, CoreOptions};
 
 /// Lets a member greet whose program names these versions. Returns the verdict.

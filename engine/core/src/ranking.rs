@@ -10,7 +10,7 @@ mod traffic;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
@@ -20,8 +20,8 @@ use crate::types::handover::{Direction, Handover, Reason};
 use crate::types::member_report::{BackoffCause, Delay, DelayCause};
 use crate::types::status::SlowMember;
 use backoff::Backoff;
-use delays::{Delays, DETECTION_US};
-use traffic::{is_cooperating, needs_snapshot, Stall, Traffic};
+use delays::{DETECTION_US, Delays};
+use traffic::{Stall, Traffic, is_cooperating, needs_snapshot};
 
 /// For how many election timeouts a voter that has not taken over ranks behind the others.
 const RECENT_ATTEMPT_TIMEOUTS: u64 = 10;

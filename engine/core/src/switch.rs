@@ -15,7 +15,7 @@ use prost::Message as _;
 
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::compatibility::{is_version_before_switch, switch_blocker};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};

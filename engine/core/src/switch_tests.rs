@@ -1,13 +1,13 @@
 //! Tests of the members' checks before a switch (S35, switch). `engine/sim/` tests the switch itself.
 
 use super::*;
+use crate::Core;
 use crate::peers::handshake_tests::stranger;
 use crate::test_cores::leader;
 use crate::types::cluster::Uid;
 use crate::types::machine_version;
 use crate::types::verification::{CheckRecord, PassResult};
 use crate::types::wire::{Hello, Verdict, Welcome};
-use crate::Core;
 
 /// Returns the leader of three members in version 1 and format 3, which has passed its first checks.
 fn ready_leader() -> Core {

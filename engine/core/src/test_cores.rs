@@ -8,12 +8,12 @@ use std::time::Duration;
 use raft::eraftpb::{HardState, Message, MessageType};
 
 use super::{Append, Context, Core, CoreOptions, EntryKind, EntrySlice, Origin, Outbound, PeerMessage};
+use crate::Config;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::log_state::{ClusterRecord, Identity, LogState, SnapshotMeta};
 use crate::types::request::{Request, Token};
-use crate::types::wire::{Forward, Hello, Verdict, Welcome, PROTOCOL_VERSION};
-use crate::Config;
+use crate::types::wire::{Forward, Hello, PROTOCOL_VERSION, Verdict, Welcome};
 
 pub fn founders() -> BTreeMap<NodeId, String> {
     founders_of(3)
@@ -245,8 +245,12 @@ pub fn leader_hello(start: u64) -> Hello {
 
 /// Lets the leader accept our stream with this greeting.
 pub fn welcome(core: &mut Core, hello: Hello) {
-    assert!(core
-        .receive_welcome(2, &Welcome { verdict: Verdict::Accepted as i32, hello: Some(hello), ..Welcome::default() }));
+    assert!(
+        core.receive_welcome(
+            2,
+            &Welcome { verdict: Verdict::Accepted as i32, hello: Some(hello), ..Welcome::default() }
+        )
+    );
 }
 
 pub fn forwarded(core: &mut Core) -> Vec<Forward> {

@@ -11,7 +11,7 @@ use raftify_core::types::log_state::Identity;
 use raftify_core::types::machine::{MachineAnswer, MachineRequest};
 use raftify_core::types::request::Request;
 use raftify_core::types::wire::Hello;
-use raftify_core::{founding_digest, Actions, Config, Core, CoreOptions, Error, Rng};
+use raftify_core::{Actions, Config, Core, CoreOptions, Error, Rng, founding_digest};
 
 use super::streams::{Handshake, Packet, Stream};
 use crate::sim::disk::Image;

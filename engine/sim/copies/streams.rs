@@ -4,7 +4,7 @@ use raftify_core::types::cluster::NodeId;
 use raftify_core::types::wire::{Hello, Verdict, Welcome};
 use raftify_core::{Outbound, PeerMessage, Probe, Screening};
 
-use super::site::{Addresses, Process, Purpose, Site, STEP};
+use super::site::{Addresses, Process, Purpose, STEP, Site};
 use crate::sim::units::MILLI;
 
 const DIAL_TIMEOUT: u64 = 300 * MILLI;

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use raftify_core::SnapshotFile;
 use raftify_core::types::log_state::SnapshotMeta;
 use raftify_core::types::machine::{BatchTime, MachineAnswer, MachineRequest};
 use raftify_core::types::prepare::{PrepareMode, PrepareVerdict};
 use raftify_core::types::request::{Completion, Reply};
-use raftify_core::SnapshotFile;
 use raftify_core::{Error, ErrorCode};
 
 use super::draws::{mix, skewed};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftify_core::types::request::{Reply, Token};
 use raftify_core::Error;
+use raftify_core::types::request::{Reply, Token};
 
 use super::units::Place;
 

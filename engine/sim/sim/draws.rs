@@ -72,11 +72,7 @@ impl Draws {
 pub fn skewed(rng: &mut Rng, low: u64, high: u64) -> u64 {
     let high = high.max(low);
     let near = low + (high - low) / 8;
-    if rng.chance(0.9) {
-        rng.range(low, near + 1)
-    } else {
-        rng.range(low, high + 1)
-    }
+    if rng.chance(0.9) { rng.range(low, near + 1) } else { rng.range(low, high + 1) }
 }
 
 /// Draws one of these values.

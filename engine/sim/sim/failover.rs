@@ -7,8 +7,8 @@
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::host::{voters_of, Contact};
-use super::units::{Place, MILLI};
+use super::host::{Contact, voters_of};
+use super::units::{MILLI, Place};
 use super::world::World;
 
 /// How long a request may take in a steady run once connections work again. It covers a redial, a heartbeat and a few

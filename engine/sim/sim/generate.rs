@@ -312,11 +312,7 @@ impl World {
             }
             _ => {
                 let other = pick(rng, &ids);
-                if rng.chance(0.5) {
-                    vec![(one, other), (other, one)]
-                } else {
-                    vec![(one, other)]
-                }
+                if rng.chance(0.5) { vec![(one, other), (other, one)] } else { vec![(one, other)] }
             }
         }
     }

@@ -8,11 +8,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use todc_utils::linearizability::history::{Action, History as Actions};
 use todc_utils::linearizability::WGLChecker;
+use todc_utils::linearizability::history::{Action, History as Actions};
 use todc_utils::specifications::Specification;
 
-use super::machine::{key, KEYS};
+use super::machine::{KEYS, key};
 
 /// The most operations of one register that are checked, and the most that are open at once. The
 /// checker's time grows with the square of the first, and doubles with each operation that is open

@@ -6,9 +6,9 @@
 //! A machine that is told of the switch gets a *layout* of its own, which only a snapshot passes on. Every later command
 //! must be applied to the same layout on all nodes.
 
+use raftify_core::Core;
 use raftify_core::types::log_state::SnapshotMeta;
 use raftify_core::types::verification::{Difference, DigestPart, SliceDigest};
-use raftify_core::Core;
 
 use super::machine::Machine;
 use super::world::World;

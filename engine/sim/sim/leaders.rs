@@ -82,11 +82,7 @@ impl World {
         let profile = &self.profile;
         let longest_delay = (profile.sync.1 + 2 * profile.delay.1).max(profile.machine.1 + profile.answer.1);
         let is_noisy = profile.loss > 0.01 || longest_delay > self.election_timeout() / 2;
-        if is_noisy {
-            profile.turmoil / (5 * self.election_timeout())
-        } else {
-            0
-        }
+        if is_noisy { profile.turmoil / (5 * self.election_timeout()) } else { 0 }
     }
 
     fn election_timeout(&self) -> u64 {

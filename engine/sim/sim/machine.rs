@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use raftify_core::types::machine::{ApplyEntry, MachineRequest};
 use raftify_core::types::prepare::{PrepareBatch, PrepareMode, PrepareVerdict};
-use raftify_core::{Rng, FRAGMENT_FORMAT};
+use raftify_core::{FRAGMENT_FORMAT, Rng};
 
 use super::draws::mix;
 

@@ -15,7 +15,7 @@ use super::draws::skewed;
 use super::event::Event;
 use super::files;
 use super::links::{Cut, Stream};
-use super::units::{Place, MILLI};
+use super::units::{MILLI, Place};
 use super::world::World;
 
 const MTU_BYTES: u64 = 1400;

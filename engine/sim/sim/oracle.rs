@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
-use raftify_core::types::entry::Entry;
 use raftify_core::ClusterState;
+use raftify_core::types::entry::Entry;
 
 use super::draws::mix;
 use super::history::History;

@@ -8,16 +8,16 @@ use raft::eraftpb::MessageType;
 use raftify_core::types::prepare::PrepareMode;
 use raftify_core::types::request::Timeout;
 use raftify_core::types::status::{Event as Told, Role};
-use raftify_core::{Actions, Core, CoreOptions, Error, ErrorCode, Outbound, PeerMessage, SessionNotes, PREPARE_FORMAT};
+use raftify_core::{Actions, Core, CoreOptions, Error, ErrorCode, Outbound, PREPARE_FORMAT, PeerMessage, SessionNotes};
 
 use super::client_state::{Op, Pending};
 use super::draws::skewed;
 use super::event::Event;
 use super::files;
-use super::host::{voters_of, Host, Life};
+use super::host::{Host, Life, voters_of};
 use super::machine::SWITCH_VERSION;
 use super::oracle::Shadow;
-use super::units::{Place, MILLI, SECOND};
+use super::units::{MILLI, Place, SECOND};
 use super::world::World;
 
 impl World {

@@ -12,7 +12,7 @@ use raftify_core::types::prepare::PrepareMode;
 use raftify_core::{FRAGMENT_FORMAT, SWITCH_FORMAT};
 use serde::{Deserialize, Serialize};
 
-use super::draws::{pick, Draws};
+use super::draws::{Draws, pick};
 use super::units::{MILLI, SECOND};
 
 /// The quota of runs that have one. The size of the state rises above it and then starts again from 0.

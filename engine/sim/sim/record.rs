@@ -12,7 +12,7 @@ use super::act::Step;
 use super::draws::Draws;
 use super::event::Event;
 use super::profile::Profile;
-use super::run::{drawing, live, Summary};
+use super::run::{Summary, drawing, live};
 use super::world::World;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! Releases of the application, and the checks of a node that is held back as a canary (S48). A harmful release changes
 //! the taint with each command (see `integrity`).
 
-use raftify_core::types::machine::MachineRequest;
 use raftify_core::Actions;
+use raftify_core::types::machine::MachineRequest;
 
 use super::world::World;
 

@@ -11,7 +11,7 @@ use super::client_state::{Op, Pending, Retry};
 use super::event::Event;
 use super::host::Life;
 use super::machine::{self, IMMEDIATE, SEEN};
-use super::units::{Place, MILLI};
+use super::units::{MILLI, Place};
 use super::world::World;
 
 /// Counts the callers that were told of a rejection, although a healthy state machine applies their command.

@@ -49,11 +49,7 @@ impl World {
                 };
                 // A member that is lost may keep an old alarm standing.
                 let all_here = status.peers.len() + 1 == members.len();
-                if differ {
-                    !found.differences.is_empty()
-                } else {
-                    found.differences.is_empty() || !all_here
-                }
+                if differ { !found.differences.is_empty() } else { found.differences.is_empty() || !all_here }
             })
         };
         assert!(self.run_until_so(limit, truthful), "VIOLATION: the alarm is wrong (S25){}", self.describe());

@@ -1,8 +1,8 @@
 //! Functions for named scenarios: a quiet cluster, and one thing that goes wrong.
 
+use raftify_core::Error;
 use raftify_core::types::budget::Account;
 use raftify_core::types::request::Reply;
-use raftify_core::Error;
 
 use super::draws::Draws;
 use super::profile::Profile;

@@ -164,7 +164,7 @@ impl World {
             None => {
                 return if is_open {
                     self.send_again(asked, true)
-                }
+                };
             }
         };
         if !is_open {

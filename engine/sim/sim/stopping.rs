@@ -6,7 +6,7 @@ use raftify_core::{Context, EntryKind};
 
 use super::client_state::Op;
 use super::event::{Event, StopPhase};
-use super::units::{Place, MILLI, SECOND};
+use super::units::{MILLI, Place, SECOND};
 use super::world::World;
 
 const TIMEOUT: u64 = 20 * SECOND;

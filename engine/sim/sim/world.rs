@@ -13,13 +13,13 @@ use raftify_core::types::log_state::Identity;
 use super::act::Step;
 use super::client_state::{Clients, Sessions};
 use super::disk::{Disk, Image};
-use super::draws::{mix, Draws};
+use super::draws::{Draws, mix};
 use super::event::Event;
 use super::host::{Host, Life};
 use super::links::Network;
 use super::oracle::Oracle;
 use super::profile::Profile;
-use super::units::{Place, EPOCH, SECOND};
+use super::units::{EPOCH, Place, SECOND};
 
 pub(super) struct Scheduled {
     pub(super) at: u64,

@@ -9,7 +9,7 @@ use super::draws::skewed;
 use super::event::Event;
 use super::oracle::Shadow;
 use super::profile::Sabotage;
-use super::units::{Place, MILLI};
+use super::units::{MILLI, Place};
 use super::world::World;
 
 impl World {

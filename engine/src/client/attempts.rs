@@ -6,10 +6,10 @@
 
 use std::collections::HashSet;
 use std::future::pending;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use tokio::time::{sleep, sleep_until, Instant};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::call::ClientCall;
 use super::cluster::Cluster;
@@ -17,9 +17,9 @@ use super::deadlines::for_the_node;
 use super::diagnosis::Condition;
 use super::pacer::InFlight;
 use super::progress::Progress;
-use super::search::{finish_search, switched_from, Reason};
+use super::search::{Reason, finish_search, switched_from};
 use super::send_order::keeps_place;
-use super::single_attempt::{go_on, next_attempt, FirstSending};
+use super::single_attempt::{FirstSending, go_on, next_attempt};
 use super::slow_node::{avoid_after_timeout, avoid_unless_working, condition_of};
 use super::slow_query::rebalance;
 use super::timing::{REPLY_MARGIN, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
@@ -273,8 +273,7 @@ async fn paced(
     progress.step_aside();
     let earlier = progress.last();
     lock(&progress.last).get_or_insert_with(|| {
-        let text =
-            "the request timed out behind this client's earlier ones, and was not sent; send less at a time, or \
+        let text = "the request timed out behind this client's earlier ones, and was not sent; send less at a time, or \
                     raise the timeout";
         Error::not_done(ErrorCode::Timeout, text)
     });

@@ -16,7 +16,7 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, SnapshotInfo, Timeout};
 use crate::snapshots::BackupFile;
 use crate::sys::locks::lock;
-use crate::transport::rpc::backup::{fetch, NoBackup};
+use crate::transport::rpc::backup::{NoBackup, fetch};
 use crate::transport::rpc::log_stream::LogStream;
 
 /// A request that has a connection of its own.

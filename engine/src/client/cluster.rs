@@ -12,13 +12,14 @@ use tokio::time::Instant;
 
 use super::diagnosis::{Announced, Standing};
 use super::members::Members;
-use super::node::{dialling, unreachable_node, Health, Node};
+use super::node::{Health, Node, dialling, unreachable_node};
 use super::pacer::Pacer;
-use super::timing::{Timing, DIAL_TIMEOUTS, MAX_REDIALS};
+use super::timing::{DIAL_TIMEOUTS, MAX_REDIALS, Timing};
 use crate::address;
 use crate::error::{Error, ErrorCode, Result};
-use crate::request::{late_for_window, Request};
+use crate::request::{Request, late_for_window};
 use crate::sys::locks::lock;
+use crate::transport::MembersWire;
 use crate::transport::connection::connect::connect;
 use crate::transport::connection::host_names::HostNames;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
@@ -26,7 +27,6 @@ use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::rpc::log_stream::LogStream;
 use crate::transport::tls::Tls;
-use crate::transport::MembersWire;
 
 pub(super) fn needs_machine(request: &Request) -> bool {
     use Request::{CloseSession, OpenSession, Propose, ProposeInGroup, ProposeInSession, Query, Read};
@@ -308,11 +308,7 @@ impl Cluster {
 
     /// Returns the node to send this request to.
     pub(super) fn pick_for(&self, request: &Request) -> String {
-        if needs_machine(request) {
-            self.pick_unpaused()
-        } else {
-            self.pick()
-        }
+        if needs_machine(request) { self.pick_unpaused() } else { self.pick() }
     }
 
     /// Whether the node at `addr` is paused, and another one can serve the request.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::timing::{Timing, LAG_TIMEOUT, STALL_TIMEOUT};
+use super::timing::{LAG_TIMEOUT, STALL_TIMEOUT, Timing};
 use crate::request::Reply;
 use crate::status::{Role, Status};
 use crate::transport::MembersWire;

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{Instant, sleep_until};
 
 use super::cluster::{Cluster, Route};
 use super::deadlines::for_the_node;
@@ -16,7 +16,7 @@ use super::request::{RequestContext, StatusSource, Unfinished};
 use super::send_order::Place;
 use super::session_window::CommandSlot;
 use super::single_attempt::{FirstAnswer, FirstSending};
-use super::timing::{Timing, FAST_PATH_MIN_TIMEOUT};
+use super::timing::{FAST_PATH_MIN_TIMEOUT, Timing};
 use crate::request::{Completion, Request, Token};
 use crate::transport::rpc::client::Sent;
 use crate::transport::rpc::connection_event::Answered;

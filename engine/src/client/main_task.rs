@@ -2,25 +2,25 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot, watch, Notify};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::backup::{run_transfer, Transfer};
+use super::backup::{Transfer, run_transfer};
 use super::deadlines::timeout_of;
 use super::fast_path::FastPath;
 use super::group_start::GroupStart;
 use super::repeat::Repeater;
-use super::request::{command_in_session, see_through, RequestContext, StatusSource, Unfinished};
+use super::request::{RequestContext, StatusSource, Unfinished, command_in_session, see_through};
 use super::search::note_pause;
 use super::shortcut::Guide;
 use crate::error::{Error, ErrorCode, Result};
 use crate::node::LogRecord;
-use crate::request::{group_id, Completion, Group, Reply, Request, Timeout, Token, NO_GROUP};
+use crate::request::{Completion, Group, NO_GROUP, Reply, Request, Timeout, Token, group_id};
 use crate::transport::rpc::connection_event::{Answered, ConnectionEvent};
 
 /// The maximum number of inputs to handle before checking for replies again.

@@ -2,21 +2,21 @@
 
 use std::sync::{Arc, OnceLock};
 
-use tokio::io::{copy_bidirectional, AsyncWriteExt};
+use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::attempts::attempts;
 use super::call::ClientCall;
 use super::progress::Progress;
 use super::tests::{
-    answering, applied, dead, options, propose, scripted, scripted_at, soon, status_of_leader, Asker, Line, Scripted,
+    Asker, Line, Scripted, answering, applied, dead, options, propose, scripted, scripted_at, soon, status_of_leader,
 };
 use super::*;
+use crate::Uid;
 use crate::request::{MemberChange, Request};
 use crate::sys::locks::lock;
-use crate::transport::tests::run as in_runtime;
 use crate::transport::MembersWire;
-use crate::Uid;
+use crate::transport::tests::run as in_runtime;
 
 pub(super) const LONG: Timeout = Timeout::After(Duration::from_secs(3600));
 

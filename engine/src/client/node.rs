@@ -10,12 +10,12 @@ use super::diagnosis::{Announced, Diagnosis, Finding, History, Standing};
 use super::timing::{AVOID_PERIOD, DIAL_TIMEOUTS, REDIAL_INTERVAL};
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
+use crate::transport::Unreachable;
 use crate::transport::connection::connect::connect;
 use crate::transport::connection::host_names::HostNames;
 use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::tls::{DialConfig, Tls};
-use crate::transport::Unreachable;
 
 /// Everything that the client has observed of one node.
 #[derive(Default)]

@@ -1,12 +1,12 @@
 //! Tests of a client that finds another cluster at some of its addresses.
 
-use super::tests::{answering, applied, options, propose, scripted, scripted_at, soon, Asker, Line, Scripted};
+use super::tests::{Asker, Line, Scripted, answering, applied, options, propose, scripted, scripted_at, soon};
 use super::*;
+use crate::Uid;
 use crate::request::Request;
 use crate::sys::locks::lock;
-use crate::transport::tests::run as in_runtime;
 use crate::transport::MembersWire;
-use crate::Uid;
+use crate::transport::tests::run as in_runtime;
 
 const OURS: Uid = Uid(1);
 const OTHER: Uid = Uid(2);

@@ -3,12 +3,12 @@
 //! At most one probe of a node is in flight, and all callers that wait for that node share its result. So the number of
 //! probes does not grow with the number of requests. If its sender is cancelled, the next caller sends another.
 
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
 use super::diagnosis::Finding;

@@ -1,8 +1,8 @@
 //! What the attempts of one request have found out so far, and so what its caller is told (S15, three outcomes).
 
 use std::future::pending;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::time::Instant;
 

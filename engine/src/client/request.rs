@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 
 use super::attempts::attempts;
-use super::call::{was_removed, ClientCall};
-use super::cluster::{needs_leader, Cluster};
+use super::call::{ClientCall, was_removed};
+use super::cluster::{Cluster, needs_leader};
 use super::deadlines::{for_the_node, timed_out};
 use super::group_start::GroupStart;
 use super::prober::any_member;
@@ -220,7 +220,7 @@ fn never_sent(cluster: &Cluster, session: &Session, progress: &Progress, accepte
         let why = match session.holds_back() {
             true => "it must follow a cancelled or timed-out command, and older commands have no reply yet".to_owned(),
             false if cluster.has_served_since(accepted + after / 2) && progress.group_start.try_reject() => {
-                return cluster.reject_for_overload()
+                return cluster.reject_for_overload();
             }
             false => format!("the session's window of {WINDOW} commands is full, because the oldest has no reply yet"),
         };

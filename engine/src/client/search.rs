@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::MutexGuard;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::Cluster;
-use super::prober::{find_member, first, member_at, probe, Found};
+use super::prober::{Found, find_member, first, member_at, probe};
 use super::timing::{OUTAGE_EXPIRY, OUTAGE_PROBE_INTERVAL, PROBE_TIMEOUT, SEARCH_INTERVAL_MAX};
 use crate::request::Request;
 use crate::sys::locks::lock;

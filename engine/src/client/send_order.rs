@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
-use tokio::time::{timeout, timeout_at, Instant};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::timing::{DRAIN_TIMEOUT, FAILED_DRAIN_TIMEOUT};
 use crate::error::{Committed, Error, ErrorCode};

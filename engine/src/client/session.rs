@@ -221,7 +221,7 @@ async fn open(session: Arc<Session>, cluster: Arc<Cluster>, opening: Arc<Opening
 
 #[cfg(test)]
 mod tests {
-    use super::super::session_window::{Taken, Window, WINDOW};
+    use super::super::session_window::{Taken, WINDOW, Window};
     use super::*;
 
     fn taken(window: &mut Window, count: u64) {

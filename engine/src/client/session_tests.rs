@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use super::session_window::WINDOW;
-use super::tests::{answering, applied, dead, options, propose, scripted, soon, Asker, Line, Scripted};
+use super::tests::{Asker, Line, Scripted, answering, applied, dead, options, propose, scripted, soon};
 use super::*;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{InSession, Reply, Request, Timeout};

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::deadlines::for_the_node;
 use crate::core::answer_margin;
-use crate::request::{Attempt, Group, InSession, Token, SESSION_WINDOW};
+use crate::request::{Attempt, Group, InSession, SESSION_WINDOW, Token};
 use crate::sys::locks::lock;
 
 /// The range of sequence numbers that may be in flight. The cluster keeps the outcome of every command in this

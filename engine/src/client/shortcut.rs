@@ -16,8 +16,8 @@ use super::search::search_again;
 use super::timing::{SHORTCUT_BACKOFF_MAX, SHORTCUT_BACKOFF_MIN, SHORTCUT_JITTER};
 use crate::address;
 use crate::sys::locks::lock;
-use crate::transport::connection::jitter::jitter;
 use crate::transport::MembersWire;
+use crate::transport::connection::jitter::jitter;
 
 /// The client's latest information about the leader, and the tasks that keep connections to it and to some member.
 #[derive(Default)]

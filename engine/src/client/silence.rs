@@ -17,7 +17,7 @@ use super::prober::{find_member, probe};
 use crate::error::{Error, ErrorCode};
 use crate::request::Request;
 use crate::sys::locks::lock;
-use crate::transport::rpc::client::{ask, Sent};
+use crate::transport::rpc::client::{Sent, ask};
 
 /// Waits until the node at `addr` is silent and has been replaced. Returns the error for a request that waits for
 /// it, as if the request had not been sent.

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::AtomicBool;
 
-use super::members_tests::{asked, named, node, LONG};
-use super::tests::{answering, applied, options, propose, scripted, status_of_leader, Asker, Line, Scripted};
+use super::members_tests::{LONG, asked, named, node};
+use super::tests::{Asker, Line, Scripted, answering, applied, options, propose, scripted, status_of_leader};
 use super::*;
 use crate::transport::tests::run as in_runtime;
 

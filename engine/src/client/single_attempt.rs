@@ -1,8 +1,8 @@
 //! One attempt of a request: connects to a node, sends the request, and waits for the reply.
 
-use std::future::{pending, Future};
-use std::sync::atomic::Ordering;
+use std::future::{Future, pending};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use super::diagnosis::Finding;
 use super::pacer::InFlight;
 use super::prober::probe;
 use super::progress::Progress;
-use super::search::{passed_over, switch_to_member, Reason};
+use super::search::{Reason, passed_over, switch_to_member};
 use super::session_window::CommandSlot;
 use super::silence::gone_silent;
 use super::slow_node::{attempt_expired, failed_over};
@@ -24,7 +24,7 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
 use crate::transport::rpc::call_stream::Asked;
-use crate::transport::rpc::client::{changes_nothing, Sent};
+use crate::transport::rpc::client::{Sent, changes_nothing};
 use crate::transport::rpc::client_connection::ClientConnection;
 
 /// The first attempt of a request, handed over to a task.

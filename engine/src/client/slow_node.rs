@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout, Instant};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::{needs_machine, Cluster};
+use super::cluster::{Cluster, needs_machine};
 use super::diagnosis::{Condition, Diagnosis, Observation, Report};
 use super::prober::{first, probe};
-use super::search::{longer, passed_over, search_until_moved, Reason};
+use super::search::{Reason, longer, passed_over, search_until_moved};
 use super::timing::{CHECK_TIMEOUT, SEARCH_INTERVAL_MAX};
 use crate::request::Request;
 use crate::status::Status;
@@ -100,11 +100,7 @@ async fn changed_from(known: Condition, cluster: &Cluster, addr: &str, request: 
 pub(super) async fn condition_of(cluster: &Cluster, addr: &str, request: &Request) -> Condition {
     // The box keeps the probes out of every request's future.
     let diagnosis = Box::pin(diagnose(cluster, addr)).await;
-    if changes_nothing(request) {
-        diagnosis.queries
-    } else {
-        diagnosis.commands
-    }
+    if changes_nothing(request) { diagnosis.queries } else { diagnosis.commands }
 }
 
 async fn diagnose(cluster: &Cluster, addr: &str) -> Diagnosis {

@@ -1,16 +1,16 @@
 //! Tests of a client whose node reports a healthy status, but replies late or not at all.
 
-use tokio::io::{copy, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::members_tests::{asked, LONG};
+use super::members_tests::{LONG, asked};
 use super::silence_tests::until_probed;
-use super::tests::{answering, applied, options, propose, status_of_leader, Asker, Line, Scripted};
+use super::tests::{Asker, Line, Scripted, answering, applied, options, propose, status_of_leader};
 use super::*;
 use crate::request::Query;
 use crate::sys::locks::lock;
-use crate::transport::tests::run as in_runtime;
 use crate::transport::MembersWire;
+use crate::transport::tests::run as in_runtime;
 
 /// Starts a node that is in contact with its cluster. `answer` is for all requests but the status.
 async fn healthy(blocked: Option<bool>, answer: fn(&Request) -> Line) -> Scripted {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::transport::connection::connect::DialTimeouts;
 use crate::transport::MembersWire;
+use crate::transport::connection::connect::DialTimeouts;
 
 // Deadlines.
 

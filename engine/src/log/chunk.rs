@@ -11,10 +11,10 @@ use std::io::Read;
 
 use bytes::Bytes;
 use prost::Message as _;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 use super::inspect::entry_json_with;
-use super::record::{self, u32_at, u64_at, Fault};
+use super::record::{self, Fault, u32_at, u64_at};
 use crate::checksum;
 use crate::cluster::Uid;
 use crate::core::{Context, EntryKind};

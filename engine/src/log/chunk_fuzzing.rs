@@ -4,9 +4,9 @@
 use arbitrary::{Result, Unstructured};
 use prost::Message as _;
 
-use super::{frame, Chunk, ChunkHeader};
+use super::{Chunk, ChunkHeader, frame};
 use crate::entry::Entry;
-use crate::fuzzing::{bounded, PER_BYTE, ROOM};
+use crate::fuzzing::{PER_BYTE, ROOM, bounded};
 use crate::log::record;
 
 /// Treats the bytes as chunks, as the header of a chunk, and as the description of one with valid checksums.

@@ -36,8 +36,7 @@ const DURABLE_FILE: &str = "durable";
 const CLEAN_FILE: &str = "clean";
 
 /// The advice appended to every corruption error.
-pub(crate) const REMEDY: &str =
-    "this node must not continue with it, so let it join again under a new id: start it with that id and an \
+pub(crate) const REMEDY: &str = "this node must not continue with it, so let it join again under a new id: start it with that id and an \
      empty directory, then run raftify_cli member replace ADDR OLD-ID NEW-ID NEW-ADDR. An older copy of the \
      directory is rejected, because it lacks later votes and acknowledgements. If a majority has lost its data, \
      keep the directory and see raftify_cli recover --help";
@@ -110,8 +109,7 @@ pub(crate) fn still_there(file: &File, path: &Path) -> Result<()> {
     if !is_unlinked(file, path).map_err(|e| write_error(path, "stat the file", &e))? {
         return Ok(());
     }
-    let what =
-        "was deleted while the node was using it, so acknowledged data is lost; start the node with a new id and an \
+    let what = "was deleted while the node was using it, so acknowledged data is lost; start the node with a new id and an \
          empty directory, then run raftify_cli member replace ADDR OLD-ID NEW-ID NEW-ADDR";
     Err(Error { committed: Committed::Unknown, ..Error::storage(ErrorCode::WrongDirectory, path, what) })
 }

@@ -6,11 +6,11 @@ use std::fmt::Debug;
 use std::sync::OnceLock;
 
 use super::open::check;
-use super::record::{self, Fault, Meta, ENTRY_HEADER};
+use super::record::{self, ENTRY_HEADER, Fault, Meta};
 use super::{files, inspect, is_raftify_py, samples};
 use crate::config::LogEngine;
 use crate::entry::Entries;
-use crate::fuzzing::{bounded, PER_BYTE, ROOM};
+use crate::fuzzing::{PER_BYTE, ROOM, bounded};
 
 pub use super::segment::fuzzing::segment_logs;
 

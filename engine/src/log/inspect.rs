@@ -8,16 +8,16 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use raft::eraftpb::EntryType;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 use super::describe::describe;
 use super::files;
 use super::lmdb::view::LmdbView;
-use super::segment::{is_segment_log, SegmentView};
+use super::segment::{SegmentView, is_segment_log};
 use super::traits::{Small, View};
 use crate::cluster::ClusterState;
 use crate::config::LogEngine;
-use crate::core::{in_session, Context, EntryKind};
+use crate::core::{Context, EntryKind, in_session};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 
@@ -204,7 +204,7 @@ pub fn hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::{note_session, Origin};
+    use crate::core::{Origin, note_session};
     use crate::request::InSession;
 
     #[test]

@@ -12,9 +12,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
-use rustix::process::{fcntl_getlk, Flock, FlockType};
+use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-use super::locked_directories::{turn, DirectoryKey};
+use super::locked_directories::{DirectoryKey, turn};
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::descriptors::Inherited;
 use crate::sys::private;

@@ -48,7 +48,7 @@ pub use files::awaits_room;
 pub use inspect::{entry_type_name, hex, inspect};
 pub(crate) use inspect::{find, open_view};
 pub use lock::DirectoryLock;
-pub use open::{check, open_or_create, NewLog, OpenedLog};
+pub use open::{NewLog, OpenedLog, check, open_or_create};
 pub use options::LogOptions;
 pub(crate) use raftify_py::is_raftify_py;
 pub use traits::{LogReader, LogWriter, LostFile};

@@ -40,11 +40,7 @@ impl Model {
     }
 
     fn term(&self, index: u64) -> u64 {
-        if index < self.first {
-            self.prev_term
-        } else {
-            self.entries[(index - self.first) as usize].term
-        }
+        if index < self.first { self.prev_term } else { self.entries[(index - self.first) as usize].term }
     }
 
     fn raise_commit(&mut self) {

@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::files::{sync_parent, NumberFile};
+use super::files::{NumberFile, sync_parent};
 use crate::checksum;
 use crate::error::{Error, Result};
 use crate::sys::private;

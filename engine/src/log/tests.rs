@@ -359,11 +359,7 @@ fn beside_a_busy_writer(engine: LogEngine, mut look: impl FnMut(&Path, &dyn LogR
 }
 
 fn size_beside(index: u64) -> usize {
-    if index > 500 {
-        100 + (index - 1) as usize % 3 * 3000
-    } else {
-        100
-    }
+    if index > 500 { 100 + (index - 1) as usize % 3 * 3000 } else { 100 }
 }
 
 fn a_reader_beside_a_busy_writer_gets_what_is_there(engine: LogEngine) {

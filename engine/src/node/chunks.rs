@@ -3,9 +3,9 @@
 use crate::config::Config;
 use crate::core::Core;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::chunk::{ChunkHeader, CHUNK_BYTES, CHUNK_ENTRIES};
-use crate::log::files::without_remedy;
 use crate::log::LogReader;
+use crate::log::chunk::{CHUNK_BYTES, CHUNK_ENTRIES, ChunkHeader};
+use crate::log::files::without_remedy;
 use crate::transport::{ChunkRequest, Confirmed};
 
 pub(super) struct ChunkJob {

@@ -6,8 +6,8 @@
 //! Invariants: every accepted input is either seen by the driver or returned by [`last`], and never both.
 //! The guarantee of exactly one completion depends on this. A rejected input is never delivered.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;

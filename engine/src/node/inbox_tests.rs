@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::inbox::{Bounds, Inbox, InboxState, Input};
 use crate::error::{Committed, ErrorCode, Result};

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::durations::Histograms;
 use super::inbox::Input;
-use crate::log::{awaits_room, LogWrite, LogWriter};
+use crate::log::{LogWrite, LogWriter, awaits_room};
 use crate::tasks::TaskOutcome;
 
 /// The maximum number of bytes merged into one transaction, so that it fits in memory.
@@ -84,8 +84,8 @@ pub(super) fn write_log(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::{channel, Sender};
     use std::sync::Arc;
+    use std::sync::mpsc::{Sender, channel};
 
     use super::*;
     use crate::entry::Entry;

@@ -41,7 +41,7 @@ use crate::budget::ResultKind;
 use crate::config::Config;
 use crate::error::{Error, ErrorCode, Result};
 use crate::machine::{BatchTime, EarlyResult, MachineAnswer, Outcome};
-use crate::request::{Request, Ticket, Timeout, Token, FIRST_INTERNAL_TOKEN, MAX_ANSWER};
+use crate::request::{FIRST_INTERNAL_TOKEN, MAX_ANSWER, Request, Ticket, Timeout, Token};
 use crate::status::Status;
 use crate::sys::locks::lock;
 use crate::sys::runtime::Runtime;
@@ -86,7 +86,7 @@ impl Node {
         match told.recv() {
             Ok(started) => started?,
             Err(_) => {
-                return Err(Error::not_done(ErrorCode::Closed, "the runtime shut down while the node was starting"))
+                return Err(Error::not_done(ErrorCode::Closed, "the runtime shut down while the node was starting"));
             }
         }
         let bounds = Bounds { requests: config.max_pending_proposals, bytes: config.max_pending_bytes };

@@ -8,17 +8,17 @@ use std::sync::{Arc, Weak};
 use super::options::NodeOptions;
 use super::predecessor::reject_unimported_data;
 use crate::address;
-use crate::cluster::{too_high, ClusterState, NodeId};
-use crate::core::{founder_is_fresh, founding_digest, new_log, SessionNotes};
+use crate::cluster::{ClusterState, NodeId, too_high};
+use crate::core::{SessionNotes, founder_is_fresh, founding_digest, new_log};
 use crate::disk::DiskUsage;
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{without_remedy, LOG_DIR};
+use crate::log::files::{LOG_DIR, without_remedy};
 use crate::log::outcome_files::{self, Page};
 use crate::log::{
-    open_or_create, DirectoryLock, Identity, LogOptions, LogReader, LogState, LogWriter, NewLog, SnapshotMeta,
+    DirectoryLock, Identity, LogOptions, LogReader, LogState, LogWriter, NewLog, SnapshotMeta, open_or_create,
 };
-use crate::snapshots::{replaced, SnapshotDir};
+use crate::snapshots::{SnapshotDir, replaced};
 use crate::status::Event;
 use crate::sys::paths;
 use crate::sys::random::{random_u64, random_uid};
@@ -375,11 +375,13 @@ mod tests {
             match (founding(&options), found) {
                 (Ok(cluster), Ok((voters, learners))) => {
                     assert_eq!((&cluster.voters[..], &cluster.learners[..]), (voters, learners), "{peers:?}");
-                    assert!(cluster
-                        .members()
-                        .iter()
-                        .map(|m| m.id)
-                        .eq(if voters.is_empty() { &[] } else { peers }.iter().copied()));
+                    assert!(
+                        cluster
+                            .members()
+                            .iter()
+                            .map(|m| m.id)
+                            .eq(if voters.is_empty() { &[] } else { peers }.iter().copied())
+                    );
                 }
                 (Err(error), Err(says)) => {
                     assert_eq!(

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use super::inbox::closed;
+use crate::NodeId;
 use crate::cluster::ClusterState;
 use crate::core::SnapshotFile;
 use crate::error::{Error, ErrorCode, Result};
@@ -19,7 +20,6 @@ use crate::sys::space::disk_space;
 use crate::sys::threads;
 use crate::transport::{IntakeFile, SnapshotIntake, SnapshotSource};
 use crate::wire::SnapshotHeader;
-use crate::NodeId;
 
 /// Throttles background verification: how long it runs before each pause, and how long it pauses.
 const CHECK_WORKS: Duration = Duration::from_millis(5);
@@ -361,7 +361,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::sys::faults::{fail_next, Fault};
+    use crate::sys::faults::{Fault, fail_next};
 
     #[test]
     fn a_snapshot_that_no_thread_completes_has_failed() {

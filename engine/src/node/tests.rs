@@ -1,9 +1,9 @@
 //! Tests of whole nodes over loopback, with a disk that hangs or fails when a test wants it.
 
 use std::collections::BTreeSet;
-use std::sync::mpsc;
 use std::sync::Mutex;
 use std::sync::OnceLock;
+use std::sync::mpsc;
 
 use super::*;
 use crate::cluster::NodeId;

@@ -2,10 +2,10 @@
 //! removes old snapshot files, measures the disk and checks the node's files.
 
 use std::collections::BTreeMap;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -20,9 +20,9 @@ use crate::core::Fetch;
 use crate::disk::DiskUsage;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::LOG_DIR;
-use crate::log::outcome_files::{clear_suspect, Page};
+use crate::log::outcome_files::{Page, clear_suspect};
 use crate::log::{LogReader, LogWrite, SnapshotMeta};
-use crate::snapshots::{replaced, SnapshotDir};
+use crate::snapshots::{SnapshotDir, replaced};
 use crate::sys::space::disk_space;
 use crate::sys::threads;
 use crate::tasks::TaskOutcome;

@@ -6,13 +6,13 @@ use std::fs::File;
 use std::io::{BufReader, Seek as _};
 use std::path::{Path, PathBuf};
 
-use super::continuity::{joins_two_logs, Continuity};
 use super::Cancel;
+use super::continuity::{Continuity, joins_two_logs};
 use crate::core::{Context, EntryKind};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::chunk::{Chunk, ChunkHeader, CHUNK_BYTES, CHUNK_ENTRIES};
 use crate::log::SnapshotMeta;
+use crate::log::chunk::{CHUNK_BYTES, CHUNK_ENTRIES, Chunk, ChunkHeader};
 
 /// The last entry to restore. Both limits apply, and without either, all entries are restored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 use super::*;
 use crate::cluster::{ClusterState, Uid};
 use crate::log::chunk::tests::{chunk, entry};
-use crate::offline::{restore_log, RebuildOptions};
+use crate::offline::{RebuildOptions, restore_log};
 use crate::snapshots::SnapshotDir;
 use EntryKind::{Command, Fragment, OpenSession, Repair, RollCall, SetQuota};
 

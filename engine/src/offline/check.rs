@@ -4,15 +4,15 @@
 use std::io::{ErrorKind, Read, Write as _};
 use std::path::Path;
 
-use serde_json::{json, Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 
 use super::incomplete::Incomplete;
 use crate::cluster::ClusterState;
 use crate::config::LogEngine;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{engine_of, without_remedy, SNAPSHOTS_DIR};
-use crate::log::{find, hex, open_view, outcome_files, Identity, Small, SnapshotMeta, View};
-use crate::snapshots::{begins_as_snapshot, open_backup, SnapshotDir, SnapshotReader};
+use crate::log::files::{SNAPSHOTS_DIR, engine_of, without_remedy};
+use crate::log::{Identity, Small, SnapshotMeta, View, find, hex, open_view, outcome_files};
+use crate::snapshots::{SnapshotDir, SnapshotReader, begins_as_snapshot, open_backup};
 use crate::sys::private;
 
 /// How many times to check a directory whose running node keeps changing it.

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use crate::cluster::NodeId;
-use crate::core::{in_session, open_sessions, opened_session, opening_index, Context, EntryKind};
+use crate::core::{Context, EntryKind, in_session, open_sessions, opened_session, opening_index};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::SnapshotMeta;

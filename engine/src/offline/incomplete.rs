@@ -9,7 +9,7 @@ use super::check::{damage, stored_snapshots};
 use crate::cluster::ClusterState;
 use crate::core::{Context, EntryKind, FOUNDING_INDEX, FOUNDING_TERM};
 use crate::error::{ErrorCode, Result};
-use crate::log::salvage::{salvage, Run, Salvage};
+use crate::log::salvage::{Run, Salvage, salvage};
 use crate::log::{Identity, SnapshotMeta};
 
 /// How many entries are searched for the one that bootstraps the cluster. Only the first leaders' empty ones precede it.

@@ -12,15 +12,15 @@ use tempfile::TempDir;
 use super::check;
 use super::source::Source;
 use super::token::Token;
+use crate::Rng;
 use crate::checksum::crc32c_append;
 use crate::cluster::{ClusterState, Uid};
 use crate::config::LogEngine;
 use crate::core::{Context, EntryKind, Origin};
 use crate::entry::Entry;
 use crate::error::{ErrorCode, Result};
-use crate::log::{open_or_create, ClusterRecord, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta};
+use crate::log::{ClusterRecord, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta, open_or_create};
 use crate::snapshots::SnapshotDir;
-use crate::Rng;
 
 const ENGINES: [LogEngine; 2] = [LogEngine::Segment, LogEngine::Lmdb];
 

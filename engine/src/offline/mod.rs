@@ -23,5 +23,5 @@ pub use archived_log::Target;
 pub use cancel::Cancel;
 pub use check::check;
 pub use check::extract_state;
-pub use rebuild::{rebuild, restore_log, RebuildOptions};
-pub use replay::{extract_replay, ReplayFrom};
+pub use rebuild::{RebuildOptions, rebuild, restore_log};
+pub use replay::{ReplayFrom, extract_replay};

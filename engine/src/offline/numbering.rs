@@ -34,8 +34,7 @@ impl Numbering {
     /// Returns the starting values at the time `now_us`, for a source that has reached `index` and `term`.
     pub fn new(now_us: u64, index: u64, term: u64) -> Result<Self> {
         let Some(elapsed_us) = now_us.checked_sub(EPOCH_US) else {
-            let why =
-                "the system clock is set to a date before 2025, and the new cluster's fencing tokens are derived \
+            let why = "the system clock is set to a date before 2025, and the new cluster's fencing tokens are derived \
                        from it; set the clock and try again";
             return Err(Error::config("clock", why));
         };

@@ -11,17 +11,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 use super::source::Source;
 use super::token::Token;
 use super::{Cancel, Target};
 use crate::address;
-use crate::cluster::{too_high, ClusterState, NodeId, Uid};
-use crate::core::{after_setting, founding_digest, Context, EntryKind, FOUNDING_INDEX, FOUNDING_TERM};
+use crate::cluster::{ClusterState, NodeId, Uid, too_high};
+use crate::core::{Context, EntryKind, FOUNDING_INDEX, FOUNDING_TERM, after_setting, founding_digest};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{make_directory, sync_directory, sync_parent, SNAPSHOTS_DIR};
+use crate::log::files::{SNAPSHOTS_DIR, make_directory, sync_directory, sync_parent};
 use crate::log::{self, ClusterRecord, DirectoryLock, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta};
 use crate::snapshots::SnapshotDir;
 

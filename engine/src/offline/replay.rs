@@ -7,14 +7,14 @@ use std::fs::File;
 use std::io::{self, BufWriter, Seek, Write};
 use std::path::Path;
 
-use serde_json::{json, Value as Json};
+use serde_json::{Value as Json, json};
 
 use super::check::for_each_piece;
 use crate::cluster::ClusterState;
-use crate::core::{Replay, FOUNDING_INDEX, FOUNDING_TERM};
+use crate::core::{FOUNDING_INDEX, FOUNDING_TERM, Replay};
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::without_remedy;
-use crate::log::{find, open_view, Small, SnapshotMeta, View};
+use crate::log::{Small, SnapshotMeta, View, find, open_view};
 use crate::machine::ApplyEntry;
 use crate::snapshots::{SnapshotDir, SnapshotReader};
 

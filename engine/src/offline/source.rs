@@ -3,20 +3,20 @@
 
 use std::path::Path;
 
+use super::Cancel;
 use super::archived_log::{ArchivedLog, End, Target};
 use super::check::{damage, must_be_backup, read_log, spare};
 use super::incomplete::Incomplete;
 use super::numbering::Numbering;
 use super::token::Token;
-use super::Cancel;
 use crate::cluster::{ClusterState, Uid};
-use crate::core::{confirmed_copy, is_too_new, noted_applied, Context, EntryKind};
+use crate::core::{Context, EntryKind, confirmed_copy, is_too_new, noted_applied};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::without_remedy;
 use crate::log::salvage::Run;
-use crate::log::{find, outcome_files, DirectoryLock, Identity, SnapshotMeta, View};
-use crate::snapshots::{open_backup, SnapshotDir, SnapshotReader};
+use crate::log::{DirectoryLock, Identity, SnapshotMeta, View, find, outcome_files};
+use crate::snapshots::{SnapshotDir, SnapshotReader, open_backup};
 
 /// The number of entries read per batch.
 const PART: u64 = 64;
@@ -266,8 +266,7 @@ fn must_not_have_diverged(node: &Path, log_dir: &Path, identity: &Identity, snap
         return Err(Error::storage(ErrorCode::StateDiverged, node, what).with_index(index));
     }
     if identity.releases.is_invalid() && snapshot.index > identity.releases.since_index {
-        let what =
-            "a new release made this node's state differ from the majority's, and its snapshot may contain that \
+        let what = "a new release made this node's state differ from the majority's, and its snapshot may contain that \
              state; recover from another directory. If none is left, first start that release here with \
              changed_code=\"report\"";
         return Err(Error::storage(ErrorCode::StateDiverged, node, what));

@@ -49,7 +49,10 @@ impl Token {
             _ => None,
         };
         match parsed.filter(|_| has_random) {
-            None => Err(Error::config("token", format!("{given:?} is not valid; use the one that the first command printed"))),
+            None => Err(Error::config(
+                "token",
+                format!("{given:?} is not valid; use the one that the first command printed"),
+            )),
             Some((created_us, _)) if created_us.abs_diff(now_us) > VALID_FOR_US => Err(Error::config(
                 "token",
                 "it is older than a day, or comes from an earlier release or a machine with a wrong clock; leave it out, and create all \

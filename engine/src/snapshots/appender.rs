@@ -5,7 +5,7 @@ use std::io::Result;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::sys::direct_file::{write_back, DirectFile, IoThrottle, Piece, PAGE, PIECE};
+use crate::sys::direct_file::{DirectFile, IoThrottle, PAGE, PIECE, Piece, write_back};
 
 /// Buffers less than one piece. Dropping it flushes the buffer, so that received bytes are not lost.
 #[derive(Debug)]

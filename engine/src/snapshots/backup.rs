@@ -8,17 +8,17 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{flock, FlockOperation};
+use rustix::fs::{FlockOperation, flock};
 
 use super::appender::Appender;
 use super::file::MAGIC;
-use super::reader::{read_meta, SnapshotReader};
+use super::reader::{SnapshotReader, read_meta};
 use super::readers::{ReadGuard, Readers};
-use super::{remove, SnapshotDir};
+use super::{SnapshotDir, remove};
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{sync_parent, without_remedy};
 use crate::log::SnapshotMeta;
+use crate::log::files::{sync_parent, without_remedy};
 use crate::sys::private;
 use crate::sys::space::disk_space;
 

@@ -22,8 +22,8 @@ use prost::Message;
 use crate::checksum;
 use crate::cluster::ClusterState;
 use crate::error::{Error, Result};
-use crate::log::files::{corrupt, too_new};
 use crate::log::SnapshotMeta;
+use crate::log::files::{corrupt, too_new};
 use crate::snapshots::appender::Appender;
 
 /// The number of state bytes in one chunk.

@@ -4,11 +4,11 @@
 use arbitrary::{Result, Unstructured};
 use prost::Message;
 
-use super::file::{chunk_crc, header_of, Footer};
+use super::file::{Footer, chunk_crc, header_of};
 use super::reader::read_meta;
 use super::{SnapshotDir, SnapshotReader};
 use crate::checksum;
-use crate::fuzzing::{bounded, PER_BYTE};
+use crate::fuzzing::{PER_BYTE, bounded};
 use crate::snapshots::readers::Readers;
 use crate::wire::SnapshotHeader;
 

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::file::{chunk_offset, read_chunk, ChunkWriter, HeaderBody, CHUNK, MAX_SESSIONS};
-use super::{remove, SnapshotDir, PART};
+use super::file::{CHUNK, ChunkWriter, HeaderBody, MAX_SESSIONS, chunk_offset, read_chunk};
+use super::{PART, SnapshotDir, remove};
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::SnapshotMeta;

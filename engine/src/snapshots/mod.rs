@@ -32,8 +32,8 @@ use std::sync::{Arc, Mutex};
 
 use readers::Readers;
 
-pub(crate) use backup::{begins_as_snapshot, open_backup};
 pub use backup::{BackupFile, SnapshotBytes};
+pub(crate) use backup::{begins_as_snapshot, open_backup};
 pub use file::Stream;
 pub use incoming::IncomingSnapshot;
 pub use reader::SnapshotReader;
@@ -42,10 +42,10 @@ pub use writer::{Destination, SnapshotWriter};
 use crate::cluster::ClusterState;
 use crate::disk::Reserve;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{make_directory, sync_directory, LOG_DIR, SNAPSHOTS_DIR};
 use crate::log::SnapshotMeta;
+use crate::log::files::{LOG_DIR, SNAPSHOTS_DIR, make_directory, sync_directory};
 use crate::sys::locks::lock;
-use crate::sys::removal::{remove_name, Removed};
+use crate::sys::removal::{Removed, remove_name};
 use crate::sys::space::disk_space;
 use crate::wire::SnapshotHeader;
 

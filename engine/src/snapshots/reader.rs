@@ -3,12 +3,12 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::file::{read_chunk, Footer, HeaderBody, CHUNK};
+use super::file::{CHUNK, Footer, HeaderBody, read_chunk};
 use super::readers::{ReadGuard, Readers};
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::corrupt;
 use crate::log::SnapshotMeta;
+use crate::log::files::corrupt;
 use crate::sys::direct_file::read_no_further;
 
 /// Reads the state in a snapshot file. Holds one chunk in memory. Every byte it returns has been

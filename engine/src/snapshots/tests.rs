@@ -9,7 +9,7 @@ use super::*;
 use crate::checksum;
 use crate::error::ErrorCode;
 use crate::sys::direct_file::{IoThrottle, PIECE};
-use crate::sys::faults::{fail_next, Fault};
+use crate::sys::faults::{Fault, fail_next};
 
 fn cluster() -> ClusterState {
     ClusterState::founding(&BTreeMap::from([(1, "a:1".into()), (2, "b:2".into())]))

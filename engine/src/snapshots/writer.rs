@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::file::{ChunkWriter, HeaderBody, Stream};
-use super::{remove, replaced, SnapshotDir, UNFINISHED};
+use super::{SnapshotDir, UNFINISHED, remove, replaced};
 use crate::cluster::ClusterState;
 use crate::error::{Error, Result};
-use crate::log::files::{make_directory, sync_parent};
 use crate::log::SnapshotMeta;
+use crate::log::files::{make_directory, sync_parent};
 use crate::sys::private;
 
 /// A counter that gives this process's temporary files unique names.

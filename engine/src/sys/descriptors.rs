@@ -95,11 +95,7 @@ mod tests {
             let mut tried = 0;
             let open = || {
                 tried += 1;
-                if tried > fails {
-                    Ok(())
-                } else {
-                    Err(errno.into())
-                }
+                if tried > fails { Ok(()) } else { Err(errno.into()) }
             };
             let opened = retry(open, Duration::ZERO);
             assert_eq!((opened.is_ok(), tried), (ends_well, tries), "{errno}");

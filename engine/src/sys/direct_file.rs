@@ -115,8 +115,8 @@ fn rest_after(took: Duration, sync: Duration) -> Duration {
 pub(crate) fn allocate(file: &File, len: u64) -> std::io::Result<bool> {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     {
-        use rustix::fs::{fallocate, FallocateFlags};
-        use rustix::io::{retry_on_intr, Errno};
+        use rustix::fs::{FallocateFlags, fallocate};
+        use rustix::io::{Errno, retry_on_intr};
         match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, len)) {
             Ok(()) => Ok(true),
             Err(full @ (Errno::NOSPC | Errno::DQUOT)) => Err(full.into()),

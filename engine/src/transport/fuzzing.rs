@@ -12,9 +12,9 @@ use super::protocol::calls_codec::{self, ClientMessage};
 use super::protocol::codec;
 use super::protocol::envelope;
 use super::protocol::limits;
-use crate::core::types::raft_message::decode_message;
 use crate::core::IncomingMessage;
-use crate::fuzzing::{bounded, PER_BYTE, ROOM};
+use crate::core::types::raft_message::decode_message;
+use crate::fuzzing::{PER_BYTE, ROOM, bounded};
 use crate::wire::{Frame, Hello, ItemBody, SnapshotDown, SnapshotUp, Welcome};
 
 /// Returns how many bytes of memory a frame or a raft message may take once it is decoded: four

@@ -69,7 +69,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot, watch, Notify};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::address;
@@ -85,7 +85,7 @@ use server::{certificate_watch, listen};
 use state::shared::TransportShared;
 
 pub use crate::config::TlsFiles;
-pub use crate::core::types::raft_message::{decode_message, encode_entries, Encoded};
+pub use crate::core::types::raft_message::{Encoded, decode_message, encode_entries};
 pub use protocol::calls_codec::MembersWire;
 pub use protocol::methods::CHUNK;
 pub use state::config::TransportConfig;
@@ -252,7 +252,7 @@ impl Transport {
     }
 
     /// Returns the peers from which a part of a large frame has arrived since the last call.
-    pub fn take_partial_senders(&self) -> impl Iterator<Item = NodeId> {
+    pub fn take_partial_senders(&self) -> impl Iterator<Item = NodeId> + use<> {
         std::mem::take(&mut *lock(&self.local.shared.partial_senders)).into_iter()
     }
 

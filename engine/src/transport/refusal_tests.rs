@@ -2,8 +2,8 @@
 
 use tokio::net::TcpListener;
 
-use super::tests::{beside, run, settings, Host};
 use super::Incoming;
+use super::tests::{Host, beside, run, settings};
 
 /// Waits for this many failed dials, and checks that none is reported as a refusal.
 async fn fails_without_a_report(host: &mut Host, mut dials: u32) {

@@ -12,20 +12,20 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-use super::connection::connect::{connect, DialTimeouts};
+use super::connection::connect::{DialTimeouts, connect};
 use super::connection::host_names::HostNames;
 use super::connection::sanitized_channel::SanitizedChannel;
 use super::protocol::methods::{PEER, SNAPSHOT};
-use super::rpc::client::{ask, Sent};
+use super::rpc::client::{Sent, ask};
 use super::state::config::TransportConfig;
-use super::tests::{beside, greeting, header, run, sealed, settings, Host, Raw};
+use super::tests::{Host, Raw, beside, greeting, header, run, sealed, settings};
 use super::types::incoming::Incoming;
 use super::types::lane::Lane;
 use crate::error::{Committed, ErrorCode};
 use crate::request::{Reply, Request};
 use crate::wire::{
-    Frame, Hello, Item, ItemBody, SnapshotChunk, SnapshotOpen, SnapshotUp, SnapshotUpBody, StreamKind, Verdict,
-    PROTOCOL_VERSION,
+    Frame, Hello, Item, ItemBody, PROTOCOL_VERSION, SnapshotChunk, SnapshotOpen, SnapshotUp, SnapshotUpBody,
+    StreamKind, Verdict,
 };
 
 /// A stream that node 7 has opened and greeted on, whatever the answer was.

@@ -11,14 +11,14 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::Status;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-use super::connection::connect::{connect, DialTimeouts};
+use super::connection::connect::{DialTimeouts, connect};
 use super::connection::host_names::HostNames;
 use super::protocol::envelope::Envelope;
 use super::protocol::methods::{CALL, PEER, SNAPSHOT};
-use super::rpc::client::{ask, Sent};
+use super::rpc::client::{Sent, ask};
 use super::state::config::connections_for;
 use super::*;
 use crate::budget::{Budget, Limits};

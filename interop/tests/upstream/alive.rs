@@ -7,13 +7,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use raftify_engine::log;
 use raftify_engine::ErrorCode;
+use raftify_engine::log;
 use raftify_interop::{import, inspect, read};
 
-use crate::directories::{directory, files, COMMITTED};
+use crate::directories::{COMMITTED, directory, files};
 use crate::importing::{import_at, options};
-use crate::ours::{free_addr, Ours};
+use crate::ours::{Ours, free_addr};
 use crate::shipped::check;
 
 fn program() -> OsString {

@@ -8,11 +8,11 @@ use std::process::{Command as Process, Stdio};
 
 use raftify_engine::log::check;
 use raftify_engine::{ErrorCode, Result};
-use raftify_interop::{import, read, ImportOptions, ImportReport};
-use rustix::fs::{fcntl_lock, FlockOperation};
+use raftify_interop::{ImportOptions, ImportReport, import, read};
+use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::directories::{commands, directory, files};
-use crate::ours::{free_addr, until, Ours};
+use crate::ours::{Ours, free_addr, until};
 
 pub fn options(addr: &str, peers: &[(u64, &str)]) -> ImportOptions {
     ImportOptions {

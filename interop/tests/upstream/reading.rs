@@ -7,7 +7,7 @@ use raft::eraftpb::{ConfState, Entry};
 use raftify_engine::ErrorCode;
 use raftify_interop::{inspect, is_upstream, read};
 
-use crate::directories::{directory, files, COMMITTED};
+use crate::directories::{COMMITTED, directory, files};
 
 #[test]
 fn everything_upstream_wrote_is_read() {

@@ -5,13 +5,13 @@
 use std::path::Path;
 
 use prost::Message as _;
+use raftify::StableStorage as _;
 use raftify::raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, HardState, Snapshot,
 };
-use raftify::StableStorage as _;
 
-use crate::node::{encode, storage, with_node};
 use crate::Result;
+use crate::node::{encode, storage, with_node};
 
 type Situation = (&'static str, fn(&Path) -> Result<()>);
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::connection::Database;
 use super::error::{Error, Result, Stop};
-use super::msgpack::{encoded, Decoder, Encode};
+use super::msgpack::{Decoder, Encode, encoded};
 use super::rules::Effects;
 use crate::storage;
 

@@ -63,7 +63,7 @@ pub fn skip_parameters(decoder: &mut Decoder<'_>) -> Result<usize> {
     for _ in 0..items {
         match decoder.item().map_err(|_| unsupported())? {
             Item::Value(Value::Text(text)) if std::str::from_utf8(text).is_err() => {
-                return Err(malformed("a string is not valid UTF-8"))
+                return Err(malformed("a string is not valid UTF-8"));
             }
             Item::Value(_) | Item::Large(_) => {}
             _ => return Err(unsupported()),

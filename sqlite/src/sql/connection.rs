@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ptr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rusqlite::ffi;
 
-use super::call::{on_progress, Call};
+use super::call::{Call, on_progress};
 use super::error::{Error, Result};
 use super::extensions;
 use super::functions::{self, Definition};
@@ -16,7 +16,7 @@ use super::plan::Plan;
 use super::pool::Pool;
 use super::prepared::{Prepared, Rows};
 use super::raw::Db;
-use super::rules::{authorize, Access};
+use super::rules::{Access, authorize};
 use super::syntax::Kind;
 use crate::storage;
 

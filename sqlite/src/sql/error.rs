@@ -1,7 +1,7 @@
 //! Why a request failed, in the terms of Python's `sqlite3` module.
 
 use std::ffi::c_int;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rusqlite::ffi;
 

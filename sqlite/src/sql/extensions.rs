@@ -1,7 +1,7 @@
 //! Loads the operator's native extensions into a connection, and explains the errors of a node that lacks one.
 
 use std::collections::BTreeMap;
-use std::ffi::{c_char, c_int, c_void, CStr, CString, OsStr};
+use std::ffi::{CStr, CString, OsStr, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr;
@@ -11,11 +11,10 @@ use rusqlite::ffi;
 
 use super::error::{Error, Result};
 use super::msgpack::Value;
-use super::raw::{lossy, Db};
+use super::raw::{Db, lossy};
 use super::syntax::module_of;
 
-pub const LOAD_ADVICE: &str =
-    "if an extension provides it, load that on every node, with `serve --sql --extension` or `SqliteStore(extensions=…)`";
+pub const LOAD_ADVICE: &str = "if an extension provides it, load that on every node, with `serve --sql --extension` or `SqliteStore(extensions=…)`";
 
 /// The handle of each library, by the path that it was loaded from. A library is never unloaded, so all connections
 /// use the same code, even after its file has been replaced.

@@ -1,15 +1,15 @@
 //! SQL functions: `REGEXP`, `total_changes()`, and user-defined functions in Python.
 
-use std::ffi::{c_int, c_void, CString};
+use std::ffi::{CString, c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rusqlite::ffi::{self, sqlite3_context as Context, sqlite3_value};
 
-use super::call::{unlimited, with_current, Call};
-use super::error::{catch, Error, Result, Stop};
+use super::call::{Call, unlimited, with_current};
+use super::error::{Error, Result, Stop, catch};
 use super::msgpack::{Decoder, Encode, Value};
-use super::raw::{bytes, value_of, Db};
+use super::raw::{Db, bytes, value_of};
 use super::regexp::regexp;
 
 type Function = unsafe extern "C" fn(*mut Context, c_int, *mut *mut sqlite3_value);

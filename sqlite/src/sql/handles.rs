@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
 
 use super::call::{Call, Callback, Options};
 use super::connection::{Connection, Database};
-use super::error::{catch, Error, Reply, Result};
+use super::error::{Error, Reply, Result, catch};
 use super::pool::{Account, Kept, Meter, Owner, Pool, Reclaim};
 use super::reader::Reader;
 use super::writer::Writer;

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use super::error::{Error, Result};
 use super::msgpack::Value;
 use super::raw::Db;
-use super::syntax::{unquoted, Tokens};
+use super::syntax::{Tokens, unquoted};
 
 /// Lists the columns that identify a table's rows, each with the qualifier `?2`. A view has none.
 const KEY_QUERY: &str = r#"SELECT iif(
@@ -17,8 +17,7 @@ const KEY_QUERY: &str = r#"SELECT iif(
     (SELECT ?2 || '.' || column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
         WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1))))"#;
 
-const UNSUPPORTED: &str =
-    "UPDATE and DELETE do not support LIMIT on a view, or if UPDATE FROM sets several columns from \
+const UNSUPPORTED: &str = "UPDATE and DELETE do not support LIMIT on a view, or if UPDATE FROM sets several columns from \
     one subquery; choose the rows with a subquery instead, as in WHERE id IN (SELECT id FROM t ORDER BY id LIMIT 10)";
 
 /// The parts of a statement, in their order. Any but the first two can be empty.

@@ -29,8 +29,8 @@ mod temporary;
 mod writer;
 
 pub(crate) use allocator::install_allocator;
-pub(crate) use call::unlimited;
 pub use call::Callback;
+pub(crate) use call::unlimited;
 pub(crate) use extensions::install_loader;
 pub(crate) use reader::install_time_zone_hook;
 pub use requests::serve;

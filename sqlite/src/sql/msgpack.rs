@@ -1,6 +1,6 @@
 //! MessagePack, read in place. Decoding allocates nothing, so a command cannot expand in memory.
 
-use rmp::{encode, Marker};
+use rmp::{Marker, encode};
 
 use super::error::{Error, Result};
 

@@ -13,8 +13,7 @@ const FUNCTION_OPCODES: [&[u8]; 3] = [b"Function", b"PureFunc", b"AggStep"];
 /// Functions that take linear time. The volatile ones are also cheap.
 const CHEAP_FUNCTIONS: &str = "abs avg count length lower max min nullif round substr sum total typeof upper";
 /// Functions whose result can change although no table has.
-const VOLATILE_FUNCTIONS: &str =
-    "current_date current_time current_timestamp date datetime julianday random randomblob strftime time timediff unixepoch";
+const VOLATILE_FUNCTIONS: &str = "current_date current_time current_timestamp date datetime julianday random randomblob strftime time timediff unixepoch";
 
 fn is_in(names: &str, name: &str) -> bool {
     names.split(' ').any(|one| one == name)

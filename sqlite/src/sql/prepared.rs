@@ -208,7 +208,7 @@ impl Rows {
                 self.reserve(call, size)?;
                 match value {
                     Value::Text(text) if std::str::from_utf8(text).is_err() => {
-                        return Err(invalid_text(&statement.column_name(index), text))
+                        return Err(invalid_text(&statement.column_name(index), text));
                     }
                     _ => self.data.value(value),
                 };

@@ -2,7 +2,7 @@
 //! from Python's `sqlite3`, whose behaviour clients rely on.
 
 use std::borrow::Cow;
-use std::ffi::{c_char, c_int, c_void, CStr, CString};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr;
 use std::sync::Arc;
 

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use rusqlite::ffi;
 
-use super::call::{with_current, Call, QUICK_MAX_BYTES};
+use super::call::{Call, QUICK_MAX_BYTES, with_current};
 use super::command::skip_parameters;
 use super::connection::{Connection, Database, Limits};
 use super::error::{Error, Result};
-use super::msgpack::{encoded, Decoder, Encode};
+use super::msgpack::{Decoder, Encode, encoded};
 use super::plan::Plan;
 use super::prepared::Rows;
 use super::raw::Db;

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use super::call::Call;
 use super::error::{Error, Result};
 use super::msgpack::Value;
-use super::regexp_syntax::{invalid, is_word, parse, Assertion, CharacterSet, Node};
+use super::regexp_syntax::{Assertion, CharacterSet, Node, invalid, is_word, parse};
 
 /// The limit on the size of a pattern once its repetitions are expanded.
 const MAX_STATES: usize = 20_000;

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use super::apply::apply;
-use super::call::{unlimited, Call, Callback, Options};
+use super::call::{Call, Callback, Options, unlimited};
 use super::connection::{Connection, Database, Limits};
-use super::error::{catch, Error, Reply, Result, Stop};
+use super::error::{Error, Reply, Result, Stop, catch};
 use super::functions::Definition;
 use super::handles::{self, Exclusive, Object, Slot};
-use super::msgpack::{encoded, nothing, Decoder, Encode, Value};
+use super::msgpack::{Decoder, Encode, Value, encoded, nothing};
 use super::pool::Pool;
 use super::reader::Reader;
 use super::writer::Writer;
@@ -171,7 +171,7 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
             storage.empty_wal(request.boolean()?, &mut || database.waits_for_readers.store(true, Ordering::Relaxed))?
         }
         "has_waited_for_readers" => {
-            return Ok(encoded(|out| out.boolean(database.waits_for_readers.swap(false, Ordering::Relaxed))))
+            return Ok(encoded(|out| out.boolean(database.waits_for_readers.swap(false, Ordering::Relaxed))));
         }
         _ => return Err(unknown(name)),
     }
@@ -238,7 +238,7 @@ fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Dec
     close_abandoned_cursor(writer.as_mut(), name);
     match name {
         "write" => {
-            return writer.write(call, request.blob()?, request.boolean()?, request.optional(Decoder::unsigned)?)
+            return writer.write(call, request.blob()?, request.boolean()?, request.optional(Decoder::unsigned)?);
         }
         "begin" => return writer.begin(call, request.boolean()?, request.integer()?, request.integer()?),
         "run" => {

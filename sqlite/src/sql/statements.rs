@@ -2,14 +2,14 @@
 
 use super::call::Call;
 use super::command::PREVENTS_BATCHING;
-use super::command::{skip_parameters, Command};
+use super::command::{Command, skip_parameters};
 use super::connection::Connection;
 use super::error::{Error, Result, Stop};
 use super::msgpack::{Decoder, Encode, Value};
 use super::prepared::{Prepared, Rows};
 use super::raw::Db;
-use super::rules::{check_module, Effects};
-use super::syntax::{DumpStatement, Kind, CREATE_SEQUENCES};
+use super::rules::{Effects, check_module};
+use super::syntax::{CREATE_SEQUENCES, DumpStatement, Kind};
 
 const MAX_RESULT_BYTES: usize = 16 << 20;
 const NO_VACUUM: &str = "VACUUM cannot run in a transaction; execute it as a call of its own";

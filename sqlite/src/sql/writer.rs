@@ -6,17 +6,17 @@ use std::time::Duration;
 use rusqlite::ffi;
 
 use super::apply::write_note;
-use super::call::{on_commit, Call, QUICK_MAX_BYTES};
+use super::call::{Call, QUICK_MAX_BYTES, on_commit};
 use super::command::Command;
 use super::connection::{Connection, Database};
 use super::error::{Error, Failure, Reply, Result, Stop};
 use super::functions::define_total_changes;
-use super::msgpack::{encoded, nothing, Encode, Value};
+use super::msgpack::{Encode, Value, encoded, nothing};
 use super::raw::{Db, Statement};
 use super::rules::{Access, Effects, SETTING_PRAGMAS};
 use super::statements::{self, Answer, Statements};
-use super::syntax::{is_plain_vacuum, Kind};
-use crate::storage::{Overlay, Piece, ENTRY_OVERHEAD_BYTES};
+use super::syntax::{Kind, is_plain_vacuum};
+use crate::storage::{ENTRY_OVERHEAD_BYTES, Overlay, Piece};
 
 /// The state of one transaction.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::entry::{self, malformed, Commit, Entry, Header};
+use super::entry::{self, Commit, Entry, Header, malformed};
 use super::error::{Error, Result};
 use super::file::CommittedFile;
 use super::page::{self, LOCK_PAGE, ZEROS};

@@ -24,7 +24,7 @@ use super::disk::Disk;
 use super::error::Failure;
 use super::error::Result;
 use super::page::PAGE_BYTES;
-use super::pager::{Pager, BUSY_TIMEOUT};
+use super::pager::{BUSY_TIMEOUT, Pager};
 use super::{lock, locks};
 
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use rusqlite::{Connection, OpenFlags};
 
-use super::apply::{apply, Staged};
-use super::checkpoints::{truncate_wal, Checkpoints};
+use super::apply::{Staged, apply};
+use super::checkpoints::{Checkpoints, truncate_wal};
 use super::disk::{Disk, Purpose};
 use super::entry::{Entry, Outcome};
 use super::error::Failure;
 use super::error::{Error, ErrorKind, Result};
-use super::file::{inspect, CommittedFile, Mode};
+use super::file::{CommittedFile, Mode, inspect};
 use super::locks::Claim;
 use super::overlay::{Layers, Overlay};
 use super::page::PAGE_BYTES;
-use super::pager::{connect, Pager, Position, BUSY_TIMEOUT};
-use super::restore::{snapshot_mode, Restore};
+use super::pager::{BUSY_TIMEOUT, Pager, Position, connect};
+use super::restore::{Restore, snapshot_mode};
 use super::scratch::Spill;
 use super::snapshot::Snapshot;
 use super::{damage, lock, page, vfs};

@@ -3,7 +3,7 @@
 //! It is a series of steps that fill the new page from its start. Each has literal bytes, and then copies bytes from the
 //! old page, at the same offset or at a slightly shifted one.
 
-use super::page::{Page, PAGE_BYTES};
+use super::page::{PAGE_BYTES, Page};
 
 const STEP_BYTES: usize = 5;
 /// A copy saves more than its step costs, so only the last step makes a difference larger than the page.

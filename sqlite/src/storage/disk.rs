@@ -158,7 +158,7 @@ impl TemporaryFile {
     pub(super) fn release(&self, offset: u64, len: u64) {
         #[cfg(target_os = "linux")]
         {
-            use rustix::fs::{fallocate, FallocateFlags};
+            use rustix::fs::{FallocateFlags, fallocate};
             let _ = fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len);
         }
         let _ = (offset, len);

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
-use raftify_engine::error::{is_out_of_descriptors, RAISE_DESCRIPTOR_LIMIT};
-use rusqlite::{ffi, ErrorCode};
+use raftify_engine::error::{RAISE_DESCRIPTOR_LIMIT, is_out_of_descriptors};
+use rusqlite::{ErrorCode, ffi};
 
 use super::damage;
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use rusqlite::OptionalExtension;
 
 use super::error::{Error, ErrorKind, Result};
-use super::page::{self, Counters, Journal, Page, Stamp, LOCK_PAGE, ZEROS};
-use super::pager::{Pager, Position, BUSY_TIMEOUT};
+use super::page::{self, Counters, Journal, LOCK_PAGE, Page, Stamp, ZEROS};
+use super::pager::{BUSY_TIMEOUT, Pager, Position};
 
 /// - A power loss may lose the last transactions, but they are replayed from the Raft log.
 /// - `checkpoints.rs` runs checkpoints off the write path.
@@ -168,11 +168,7 @@ impl CommittedFile {
     }
 
     pub(super) fn mode(&self) -> Mode {
-        if self.hashes.is_empty() {
-            Mode::Statements
-        } else {
-            Mode::Pages
-        }
+        if self.hashes.is_empty() { Mode::Statements } else { Mode::Pages }
     }
 
     pub(super) fn applied(&self) -> u64 {

@@ -118,13 +118,13 @@ mod system {
 
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
 mod system {
-    use std::ffi::{c_char, c_int, c_void, CStr};
+    use std::ffi::{CStr, c_char, c_int, c_void};
     use std::fs::File;
     use std::os::fd::{BorrowedFd, IntoRawFd};
     use std::os::unix::fs::OpenOptionsExt;
     use std::path::Path;
-    use std::sync::atomic::{AtomicI32, Ordering};
     use std::sync::Mutex;
+    use std::sync::atomic::{AtomicI32, Ordering};
     use std::{io, mem, process, ptr};
 
     use rusqlite::ffi;

@@ -29,9 +29,9 @@ mod tests;
 mod vfs;
 mod write_lock;
 
-pub use database::{file_mode, Database, DiskUsage, Options, Status};
+pub use database::{Database, DiskUsage, Options, Status, file_mode};
 pub use disk::{Disk, Purpose, TemporaryFile};
-pub use entry::{outcome, Outcome, ENTRY_OVERHEAD_BYTES};
+pub use entry::{ENTRY_OVERHEAD_BYTES, Outcome, outcome};
 pub use error::{Error, ErrorKind, Result};
 pub use file::Mode;
 pub use local::LocalFile;
@@ -39,7 +39,7 @@ pub use locks::initialize;
 pub use overlay::{Overlay, Piece};
 pub use page::PAGE_BYTES;
 pub use pager::Position;
-pub use restore::{snapshot_checksum, snapshot_mode, Export, Restore};
+pub use restore::{Export, Restore, snapshot_checksum, snapshot_mode};
 pub use snapshot::Snapshot;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -14,14 +14,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::atomic::Ordering;
 
-use rusqlite::{ffi, Connection};
+use rusqlite::{Connection, ffi};
 
 use super::database::Database;
 use super::disk::Purpose;
 use super::entry::{self, Commit, Header, MAX_BODY_BYTES, MAX_RECORD_BYTES};
 use super::error::{Error, ErrorKind, Result};
 use super::file::CommittedFile;
-use super::page::{self, Counters, Journal, Page, LOCK_PAGE, PAGE_BYTES, ZEROS};
+use super::page::{self, Counters, Journal, LOCK_PAGE, PAGE_BYTES, Page, ZEROS};
 use super::page_map::PageMap;
 use super::scratch::Spill;
 

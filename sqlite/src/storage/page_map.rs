@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::disk::TemporaryFile;
 use super::error::{Error, Result};
-use super::page::{Page, PAGE_BYTES};
+use super::page::{PAGE_BYTES, Page};
 use super::scratch::Spill;
 
 enum Slot {

@@ -6,11 +6,11 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rusqlite::{ffi, Connection, OpenFlags, OptionalExtension};
+use rusqlite::{Connection, OpenFlags, OptionalExtension, ffi};
 
 use super::error::{Error, ErrorKind, Result};
 use super::locks;
-use super::page::{Counters, Page, Stamp, LOCK_PAGE, ZEROS};
+use super::page::{Counters, LOCK_PAGE, Page, Stamp, ZEROS};
 use super::write_lock::WriteLock;
 
 /// How long a connection waits for a lock that another process holds briefly.

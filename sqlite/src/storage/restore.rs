@@ -9,8 +9,8 @@ use super::damage::sync_directory_of;
 use super::database::Database;
 use super::error::{Error, ErrorKind, Result};
 use super::file::{CommittedFile, Mode};
-use super::page::{self, Counters, Journal, Page, Stamp, PAGE_BYTES};
-use super::pager::{Pager, BUSY_TIMEOUT};
+use super::page::{self, Counters, Journal, PAGE_BYTES, Page, Stamp};
+use super::pager::{BUSY_TIMEOUT, Pager};
 
 /// The number of pages (16 MB) between two syncs. One sync at the end would block the Raft log on the same disk.
 const SYNC_PAGES: u32 = 4096;

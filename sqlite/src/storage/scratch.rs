@@ -1,8 +1,8 @@
 //! Temporary data that moves from memory to disk when it grows.
 
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::disk::{Disk, Purpose, TemporaryFile};
 

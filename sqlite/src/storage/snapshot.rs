@@ -2,8 +2,8 @@
 
 use super::database::Database;
 use super::error::{Error, Result};
-use super::page::{self, Page, Stamp, PAGE_BYTES, ZEROS};
-use super::pager::{Pager, BUSY_TIMEOUT};
+use super::page::{self, PAGE_BYTES, Page, Stamp, ZEROS};
+use super::pager::{BUSY_TIMEOUT, Pager};
 
 /// A read transaction on a connection of its own, so every page comes from the disk and not from a cache. The
 /// write-ahead log cannot be reset until it is dropped.

@@ -3,16 +3,16 @@
 //! The connection uses a rollback journal. That journal and all temporary files use [`Scratch`] files, so the connection
 //! never opens a file by name, and needs neither locks nor syncs.
 
-use std::ffi::{c_char, c_int, c_void, CString};
+use std::ffi::{CString, c_char, c_int, c_void};
 use std::sync::Mutex;
 use std::{mem, ptr, slice};
 
-use rusqlite::{ffi, Connection, OpenFlags};
+use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::database::Database;
 use super::error::{Error, ErrorKind, Result};
 use super::journal::Journal;
-use super::page::{Page, PAGE_BYTES, ZEROS};
+use super::page::{PAGE_BYTES, Page, ZEROS};
 use super::scratch::Scratch;
 use super::{lock, locks};
 

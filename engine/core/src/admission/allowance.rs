@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::AdmissionControl;
 use super::backlog::{Caller, Traffic};
 use super::estimates::Work;
 use super::ramp::window_after;
-use super::AdmissionControl;
 use crate::clock::Micros;
 use crate::types::request::{Group, NO_GROUP};
 
@@ -90,11 +90,7 @@ impl AdmissionControl {
     fn work_room(&self) -> Work {
         let slice = self.slice() as Work;
         let is_supplied = self.backlog.unapplied_work - self.excused_work >= REFILL_SLICES * slice;
-        if is_supplied && !self.is_leader_slow {
-            0.0
-        } else {
-            slice - self.backlog.uncommitted_work
-        }
+        if is_supplied && !self.is_leader_slow { 0.0 } else { slice - self.backlog.uncommitted_work }
     }
 
     fn majority_room(&self, last_index: u64) -> f64 {

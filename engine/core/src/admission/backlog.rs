@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::estimates::{MeanCost, RecentSum, UsualDuration, Work};
-use super::ramp::{is_as_expected, Ramp};
+use super::ramp::{Ramp, is_as_expected};
 use crate::clock::Micros;
 use crate::types::cluster::NodeId;
 

@@ -22,7 +22,7 @@ mod ramp;
 
 use std::collections::BTreeMap;
 
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
@@ -35,7 +35,7 @@ use estimates::Work;
 use fixed_cost::FixedCost;
 use groups::Groups;
 use majority::Majority;
-use meter::{stall_limit, MachineMeter, Sample};
+use meter::{MachineMeter, Sample, stall_limit};
 use overload::OverloadStatus;
 
 /// The work that is admitted at a time, beyond what the fixed delays of a batch require.

@@ -7,7 +7,7 @@ use super::pipeline::{ApplyPipeline, Outstanding};
 use super::sessions::CommandName;
 use crate::local::Local;
 use crate::types::error::{Error, ErrorCode};
-use crate::types::machine::{outcome_digest, EarlyResult, Outcome};
+use crate::types::machine::{EarlyResult, Outcome, outcome_digest};
 
 /// A batch that the state machine has applied. `wanted` and `named` are those of its [`BatchResult`](super::batch::BatchResult).
 pub(crate) struct AppliedBatch {

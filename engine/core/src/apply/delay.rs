@@ -55,8 +55,8 @@ impl ApplyDelay {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::entry::Entry;
     use crate::IncomingMessage;
+    use crate::types::entry::Entry;
     use raft::eraftpb::{Message, MessageType};
 
     use super::*;

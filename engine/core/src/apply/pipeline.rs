@@ -15,8 +15,8 @@ use crate::compatibility::{can_restore, entry_too_new, is_version_before_switch}
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::result_digest::notes::DigestNotes;
 use crate::result_digest::ResultDigest;
+use crate::result_digest::notes::DigestNotes;
 use crate::types::entry::Entry;
 use crate::types::entry_context::Context;
 use crate::types::entry_kind::EntryKind;
@@ -183,11 +183,7 @@ impl ApplyPipeline {
 
     /// The applied index to report externally. It is 0 until the state machine has its state.
     pub fn applied_index(&self) -> u64 {
-        if self.has_state {
-            self.applied
-        } else {
-            0
-        }
+        if self.has_state { self.applied } else { 0 }
     }
 
     /// The index up to which every entry is on its way to the machine, or applied.
@@ -204,11 +200,7 @@ impl ApplyPipeline {
 
     /// The newest index that a snapshot can have while the log is applied up to `index`, as far as is known yet.
     pub fn snapshot_index_within(&self, index: u64) -> u64 {
-        if self.queued() >= index {
-            self.snapshot_index().min(index)
-        } else {
-            index
-        }
+        if self.queued() >= index { self.snapshot_index().min(index) } else { index }
     }
 
     /// The size of the fragments after [`Self::snapshot_index`].

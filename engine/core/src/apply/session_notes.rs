@@ -6,8 +6,8 @@
 
 use raft::eraftpb::EntryType;
 
-use crate::types::entry_context::{is_too_new_context, opened_session, place_in_session, Context};
-use crate::types::entry_kind::{number_of, EntryKind};
+use crate::types::entry_context::{Context, is_too_new_context, opened_session, place_in_session};
+use crate::types::entry_kind::{EntryKind, number_of};
 use crate::types::request::InSession;
 
 /// The maximum number of notes. They use up to 48 MiB of memory until the node has started.
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
     use crate::apply::sessions::{SessionVerdict, Sessions};
     use crate::types::entry::{Entry, EntryContext};
-    use crate::types::entry_context::{in_session, is_too_new, note_session, Origin};
+    use crate::types::entry_context::{Origin, in_session, is_too_new, note_session};
 
     /// Returns an entry of one of these kinds. Opened sessions have the numbers 0 to 3.
     fn entry(index: u64, kind: u8, session: u64, sequence: u64, first_open: u64) -> Entry {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::apply::result_index::OVERHEAD_BYTES;
-use crate::types::entry_context::{opened_session, Origin};
+use crate::types::entry_context::{Origin, opened_session};
 use crate::types::error::{Error, ErrorCode};
 
 const TERM: u64 = 3;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::types::cluster::{ClusterState, NodeId};
-use crate::types::releases::{precedes, InvalidState, ReleaseRecord, ReleaseReport, Writer};
+use crate::types::releases::{InvalidState, ReleaseRecord, ReleaseReport, Writer, precedes};
 use crate::types::verification::Difference;
 
 pub(crate) struct Facts<'a> {

@@ -16,8 +16,8 @@ use crate::repair::{finished_repair, pending_repair};
 use crate::types::cluster::NodeId;
 use crate::types::ids::nodes;
 use crate::types::log_state::FOUNDING_INDEX;
-use crate::types::releases::{precedes, CanaryStatus, InvalidState, ReleaseRecord, ReleaseReport};
-use decision::{earlier_majority, judge, other_suspect, Facts, Verdict};
+use crate::types::releases::{CanaryStatus, InvalidState, ReleaseRecord, ReleaseReport, precedes};
+use decision::{Facts, Verdict, earlier_majority, judge, other_suspect};
 
 /// The maximum length of the stored edits, in characters.
 const MAX_EDITS_CHARS: usize = 1000;
@@ -231,11 +231,7 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
 
 /// Returns the text as a further sentence, unless it is empty.
 fn sentence(text: &str) -> String {
-    if text.is_empty() {
-        String::new()
-    } else {
-        format!(" {text}.")
-    }
+    if text.is_empty() { String::new() } else { format!(" {text}.") }
 }
 
 impl Canary {

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Range;
 
-use raft::eraftpb::EntryType;
 use raft::StateRole;
+use raft::eraftpb::EntryType;
 
 use crate::rng::Rng;
 use crate::types::cluster::NodeId;

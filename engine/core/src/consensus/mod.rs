@@ -7,12 +7,12 @@ pub(crate) mod validate;
 use std::sync::Arc;
 
 use raft::eraftpb::{ConfChangeV2, ConfState, HardState, Message, MessageType, Snapshot, SnapshotMetadata};
-use raft::{GetEntriesContext, Progress, ProgressState, RawNode, Ready, SnapshotStatus, StateRole, INVALID_ID};
+use raft::{GetEntriesContext, INVALID_ID, Progress, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
 
 use crate::known_bugs::{self, Bug};
+use crate::log_cache::LogCache;
 use crate::log_cache::entry_slice::Append;
 use crate::log_cache::payloads::{self, EntryPayloads};
-use crate::log_cache::LogCache;
 use crate::rng::Rng;
 use crate::types::cluster::NodeId;
 use crate::types::config::Config;

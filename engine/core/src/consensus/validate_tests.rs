@@ -4,10 +4,10 @@
 use prost_raft::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeV2, Entry, EntryType, Message, MessageType};
 
+use crate::Core;
 use crate::test_cores::{chosen, follow, leader, message, sent};
 use crate::types::error::ErrorCode;
 use crate::types::status::Event;
-use crate::Core;
 
 /// Returns node 1, which follows node 2 in term 3. Its log, of term 2, is committed up to its end
 /// at index 9.

@@ -2,9 +2,9 @@
 
 use prost::Message as _;
 
+use super::Core;
 use super::propose::Proposed;
 use super::settings::after_setting;
-use super::Core;
 use crate::machine_versions::{check_no_alarm, refused};
 use crate::own_entries::Planned;
 use crate::repair::request::repair_rejected;

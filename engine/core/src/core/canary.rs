@@ -3,8 +3,8 @@
 use super::Core;
 use crate::canary::{donors, explain};
 use crate::repair::{finished_repair, pending_repair, send_notice};
-use crate::requests::operation::Operation;
 use crate::requests::INTERNAL_TOKEN;
+use crate::requests::operation::Operation;
 use crate::types::cluster::NodeId;
 use crate::types::entry_kind::AdminCommand;
 use crate::types::releases::ReleaseRecord;

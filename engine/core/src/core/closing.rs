@@ -1,8 +1,8 @@
 //! Gets the commands that wait for admission into the log before their node closes (S39, admission).
 
-use super::shutdown::{Closing, Shutdown};
 use super::Core;
-use crate::clock::{micros, Micros};
+use super::shutdown::{Closing, Shutdown};
+use crate::clock::{Micros, micros};
 use crate::graceful_stop::is_majority_connected;
 use crate::requests::pending::RequestState;
 use crate::types::cluster::NodeId;

@@ -4,8 +4,8 @@
 
 use prost::Message as _;
 
-use super::settings::after_founding;
 use super::Core;
+use super::settings::after_founding;
 use crate::compatibility::{entry_too_new, format_too_new};
 use crate::known_bugs::{self, Bug};
 use crate::library_format::format_of;
@@ -14,7 +14,7 @@ use crate::requests::pending::RequestState;
 use crate::requests::tickets::ticket;
 use crate::types::cluster::{ClusterState, Member};
 use crate::types::entry::Entry;
-use crate::types::entry_context::{conf_change_of, is_conf_change, is_too_new, Context};
+use crate::types::entry_context::{Context, conf_change_of, is_conf_change, is_too_new};
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::request::Reply;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::Core;
 use crate::peers::copies::{
-    former_address_is_in_use, is_a_copy, is_an_old_directory, is_taken_for_a_copy, Original, Probe, Screening,
+    Original, Probe, Screening, former_address_is_in_use, is_a_copy, is_an_old_directory, is_taken_for_a_copy,
 };
 use crate::peers::left_behind::{
-    after_handshake, earlier_peers, has_departed, may_have_departed, recorded_addresses, Departure,
+    Departure, after_handshake, earlier_peers, has_departed, may_have_departed, recorded_addresses,
 };
 use crate::peers::original::{Contest, ReceivedRefusal, Standing};
 use crate::types::cluster::{ClusterState, NodeId, Uid};

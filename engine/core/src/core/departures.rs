@@ -9,7 +9,7 @@ use crate::requests::pending::{Departure, Source};
 use crate::types::budget::Account;
 use crate::types::cluster::NodeId;
 use crate::types::member_report::DepartureReport;
-use crate::types::request::{Token, NO_GROUP};
+use crate::types::request::{NO_GROUP, Token};
 
 impl Core {
     /// Drops the requests that clients have cancelled, without a completion. A request that has reached a leader may

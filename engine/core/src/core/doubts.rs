@@ -28,7 +28,7 @@ impl Core {
                 Verdict::Confirmed => self.requests.confirm_rejection(index),
                 Verdict::Undecided => self.requests.discard_rejection(index),
                 Verdict::Refuted => {
-                    return self.stop_as_diverged(index, refuted_text(index, self.pipeline.is_durable()))
+                    return self.stop_as_diverged(index, refuted_text(index, self.pipeline.is_durable()));
                 }
             }
             self.are_reports_due = true;

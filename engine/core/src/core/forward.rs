@@ -2,9 +2,9 @@
 
 use prost::Message as _;
 
-use super::propose::Proposed;
 use super::Core;
-use crate::disk::admission::{room_for, Admission};
+use super::propose::Proposed;
+use crate::disk::admission::{Admission, room_for};
 use crate::membership::change::Change;
 use crate::prepare::departures::earlier_report;
 use crate::prepare::routes::ForwardRoute;
@@ -14,8 +14,8 @@ use crate::requests::operation::Operation;
 use crate::types::budget::limit_for;
 use crate::types::cluster::NodeId;
 use crate::types::entry::{Entries, Entry};
-use crate::types::entry_context::{note_session, Origin};
-use crate::types::entry_kind::{number_of, AdminCommand, EntryKind};
+use crate::types::entry_context::{Origin, note_session};
+use crate::types::entry_kind::{AdminCommand, EntryKind, number_of};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::{InSession, Reply};
 use crate::types::wire::{Forward, ForwardAnswer};
@@ -62,7 +62,9 @@ impl Core {
         let outcome = match route {
             _ if self.is_over_budget && waiting >= self.local.config.max_proposal_size => Err(Error::not_done(
                 ErrorCode::Overloaded,
-                format!("commands of {waiting} bytes are waiting on the leader, and its max_buffer_bytes is full; try again later"),
+                format!(
+                    "commands of {waiting} bytes are waiting on the leader, and its max_buffer_bytes is full; try again later"
+                ),
             )),
             ForwardRoute::Queue => match self.queue_forwarded(from, forward) {
                 Ok(()) => return,

@@ -2,7 +2,7 @@
 
 use super::Core;
 use crate::clock::Micros;
-use crate::graceful_stop::{has_uncommitted_commands, majority_stays, stopping_error, GracefulStop, MachineProgress};
+use crate::graceful_stop::{GracefulStop, MachineProgress, has_uncommitted_commands, majority_stays, stopping_error};
 use crate::types::request::{Reply, Token};
 
 impl Core {

@@ -6,7 +6,7 @@ use super::Core;
 use crate::clock::micros;
 use crate::compatibility::needs_switch;
 use crate::machine_versions::held_back_voters;
-use crate::ranking::{hung_program, OwnFacts, SLOW_DELAY_MS};
+use crate::ranking::{OwnFacts, SLOW_DELAY_MS, hung_program};
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskState;
 use crate::types::handover::Reason;

@@ -1,15 +1,15 @@
 //! Handshakes (S11, cluster bootstrap): building this node's `Hello`, and acting on what the features find in a peer's.
 
-use super::status::RELEASE;
 use super::Core;
+use super::status::RELEASE;
 use crate::compatibility::AnnouncedFormats;
 use crate::peers::bootstrap::is_fresh;
-use crate::peers::handshake::{check_store, is_somebody_elsewhere, was_removed, Finding, REJOIN};
+use crate::peers::handshake::{Finding, REJOIN, check_store, is_somebody_elsewhere, was_removed};
 use crate::peers::rivals::place_of;
 use crate::repair::request::check_repairs;
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::error::{Error, ErrorCode};
-use crate::types::wire::{Hello, Verdict, Welcome, PROTOCOL_VERSION};
+use crate::types::wire::{Hello, PROTOCOL_VERSION, Verdict, Welcome};
 
 impl Core {
     /// The `Hello` that this node sends to the given peer.

@@ -1,7 +1,7 @@
 //! When this node may campaign, and what happens when the leader changes.
 
-use super::status::role;
 use super::Core;
+use super::status::role;
 use crate::requests::leader_transfer::BeforeClose;
 use crate::snapshot::index_jump::pending_jump;
 use crate::types::cluster::NodeId;

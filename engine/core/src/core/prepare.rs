@@ -3,8 +3,8 @@
 use super::Core;
 use crate::prepare::held::Waiter;
 use crate::prepare::round::Judged;
-use crate::requests::operation::Operation;
 use crate::requests::INTERNAL_TOKEN;
+use crate::requests::operation::Operation;
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::wire::ForwardAnswer;

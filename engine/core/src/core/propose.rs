@@ -3,11 +3,11 @@
 use raft::eraftpb::EntryType;
 
 use super::Core;
-use crate::disk::admission::{room_for, Admission};
+use crate::disk::admission::{Admission, room_for};
 use crate::graceful_stop::is_cluster_stopping;
 use crate::log_cache::entry_bytes;
 use crate::membership::change::Change;
-use crate::membership::propose::{plan_change, ChangePlan};
+use crate::membership::propose::{ChangePlan, plan_change};
 use crate::own_entries::{OwnEntries, Planned};
 use crate::prepare::hold_or_log::LogEnd;
 use crate::requests::leader_transfer::Cause;

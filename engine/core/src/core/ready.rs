@@ -201,8 +201,8 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use raft::eraftpb::Entry;
     use raft::ProgressState;
+    use raft::eraftpb::Entry;
 
     use super::*;
     use crate::test_cores::{follower, leader, message};

@@ -12,7 +12,7 @@ use crate::machine_versions::version_named_by;
 use crate::types::cluster::ClusterState;
 use crate::types::config::Config;
 use crate::types::entry::Entry;
-use crate::types::entry_context::{is_conf_change, Context};
+use crate::types::entry_context::{Context, is_conf_change};
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::Error;
 use crate::types::log_state::SnapshotMeta;

@@ -3,7 +3,7 @@
 use super::Core;
 use crate::canary::release_report;
 use crate::compatibility::needs_switch;
-use crate::graceful_stop::{releases_members, GracefulStop};
+use crate::graceful_stop::{GracefulStop, releases_members};
 use crate::repair::pending_repair;
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskState;

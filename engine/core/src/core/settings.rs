@@ -8,7 +8,7 @@ use crate::switch::SwitchEntry;
 use crate::types::cluster::{ClusterState, Uid};
 use crate::types::entry::Entry;
 use crate::types::entry_context::Founding;
-use crate::types::entry_kind::{number_of, EntryKind};
+use crate::types::entry_kind::{EntryKind, number_of};
 use crate::types::machine_version::MachineVersion;
 
 /// Returns the cluster state after a setting. Returns `None` for other kinds, and if an earlier entry has made this

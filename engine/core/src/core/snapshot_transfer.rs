@@ -14,7 +14,7 @@ use crate::snapshot::transfer::accepts_snapshot;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::error::{Error, ErrorCode};
 use crate::types::incoming_message::IncomingMessage;
-use crate::types::log_state::{SnapshotMeta, FOUNDING_INDEX};
+use crate::types::log_state::{FOUNDING_INDEX, SnapshotMeta};
 use crate::types::status::Event;
 use crate::types::verification::TransferPurpose;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::Core;
 use crate::repair::pending_repair;
-use crate::snapshot::repair::{backup_file, BackupFor};
-use crate::snapshot::{snapshot_info, SnapshotFile};
+use crate::snapshot::repair::{BackupFor, backup_file};
+use crate::snapshot::{SnapshotFile, snapshot_info};
 use crate::types::cluster::ClusterState;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::log_state::SnapshotMeta;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::status::role;
 use super::Core;
-use crate::clock::{micros, Micros};
+use super::status::role;
+use crate::clock::{Micros, micros};
 use crate::compatibility::check_peer_format;
 use crate::graceful_stop::stopping_error;
 use crate::machine_versions::check_joiner;
@@ -16,7 +16,7 @@ use crate::types::address;
 use crate::types::budget::Account;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::raft_message::decode_message;
-use crate::types::request::{group_id, Reply, Request, Ticket, Timeout, Token, NO_GROUP};
+use crate::types::request::{NO_GROUP, Reply, Request, Ticket, Timeout, Token, group_id};
 
 /// The maximum duration of a join with the default deadline, while a leader keeps serving this node.
 const MAX_JOIN_US: Micros = 600_000_000;

@@ -1,13 +1,13 @@
 //! The order of the features' steps in a turn and in a tick.
 
-use super::usage::usage;
 use super::Core;
+use super::usage::usage;
 use crate::actions::Actions;
 use crate::clock::Micros;
 use crate::known_bugs::{self, Bug};
 use crate::replication::fetches::resume_sending;
-use crate::requests::operation::Operation;
 use crate::requests::INTERNAL_TOKEN;
+use crate::requests::operation::Operation;
 use crate::types::entry_kind::EntryKind;
 
 impl Core {

@@ -2,8 +2,8 @@
 
 use prost::Message as _;
 
-use super::propose::Proposed;
 use super::Core;
+use super::propose::Proposed;
 use crate::compatibility::needs_switch;
 use crate::membership::change::Change;
 use crate::switch::Step;

@@ -3,10 +3,10 @@
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::prepare::{has_larger_queue, PrepareStep};
-use crate::requests::queries::Queries;
+use crate::prepare::{PrepareStep, has_larger_queue};
 use crate::requests::Requests;
-use crate::types::budget::{to_size, CoreUsage, COPIES};
+use crate::requests::queries::Queries;
+use crate::types::budget::{COPIES, CoreUsage, to_size};
 
 pub(super) fn usage(
     local: &Local,

@@ -49,11 +49,7 @@ pub(super) struct Backlog {
 
 pub(super) fn bytes_after(consensus: &Consensus, index: u64) -> u64 {
     let log = consensus.log();
-    if index < log.last() {
-        log.bytes_after(index)
-    } else {
-        0
-    }
+    if index < log.last() { log.bytes_after(index) } else { 0 }
 }
 
 impl Backlog {

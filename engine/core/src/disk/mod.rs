@@ -19,7 +19,7 @@ mod members;
 
 use crate::actions::{Actions, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::log_cache::log_bytes;
@@ -27,7 +27,7 @@ use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
 use crate::types::disk::{DiskReport, DiskRoom, DiskState, DiskStatus, DiskUsage, Room};
 use crate::types::entry::Entry;
-use crate::types::entry_context::{is_conf_change, Context};
+use crate::types::entry_context::{Context, is_conf_change};
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::incoming_message::IncomingMessage;
@@ -392,7 +392,9 @@ impl Disk {
         let path = local.config.log_dir.join(format!("node-{}", local.id));
         let (path, reserve) = (path.display(), self.own.reserve.bytes());
         let cause = match (&self.refused_write, self.refused_snapshot) {
-            (Some(reason), _) => format!("it cannot write its log, because its disk has no free space, inodes or quota ({reason})"),
+            (Some(reason), _) => {
+                format!("it cannot write its log, because its disk has no free space, inodes or quota ({reason})")
+            }
             (None, Some(RefusedSnapshot { needed, .. })) => format!(
                 "it cannot catch up: the disk of {path} has {free} bytes free, but the leader's snapshot needs {needed}"
             ),

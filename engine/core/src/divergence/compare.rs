@@ -21,12 +21,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::actions::{Actions, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::result_digest::notes::DigestPoint;
 use crate::result_digest::ResultDigest;
+use crate::result_digest::notes::DigestPoint;
 use crate::types::cluster::NodeId;
 use crate::types::status::Event;
 use crate::types::wire::{DigestAnswer, DigestMark, DigestReport};

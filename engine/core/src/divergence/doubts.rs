@@ -14,8 +14,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::votes::{self, Verdict, Vote, Witnesses, MAX_QUESTIONS};
-use crate::clock::{micros, Micros};
+use super::votes::{self, MAX_QUESTIONS, Verdict, Vote, Witnesses};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;

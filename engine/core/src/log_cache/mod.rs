@@ -27,7 +27,7 @@ use crate::types::log_state::{LogState, SnapshotMeta};
 use super::clock::Micros;
 use deferred_free::DeferredFree;
 use entry_slice::EntrySlice;
-use send_quota::{LogPosition, SendQuota, FAR_BEHIND};
+use send_quota::{FAR_BEHIND, LogPosition, SendQuota};
 
 /// The entries of one append. Only `len` of them, from `skip` on, are still part of the log.
 struct Chunk {

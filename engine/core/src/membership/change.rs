@@ -8,7 +8,7 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2, ConfState};
 use crate::known_bugs::{self, Bug};
 use crate::types::cluster::{ClusterState, Member, NodeId};
 use crate::types::error::{Error, ErrorCode, Result};
-use crate::types::request::{MemberChange, MAX_CHANGES};
+use crate::types::request::{MAX_CHANGES, MemberChange};
 use crate::types::wire::MembershipContext;
 
 /// A membership change on its way to the leader.

@@ -13,7 +13,7 @@ use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::log_state::Identity;
 use crate::types::request::{Request, Ticket, Timeout};
 use crate::types::wire::{Hello, PROTOCOL_VERSION};
-use crate::{new_log, Core, CoreOptions};
+use crate::{Core, CoreOptions, new_log};
 
 const JOIN: u64 = 1;
 const LEAVE: u64 = 2;

@@ -2,12 +2,12 @@
 
 use raft::eraftpb::{Message, MessageType};
 
+use crate::Core;
 use crate::test_cores::{leader, lone_leader, message, sent};
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::request::{MemberChange, Request};
 use crate::types::wire::{Hello, PROTOCOL_VERSION};
-use crate::Core;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {

@@ -9,7 +9,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 use super::change::{Change, Step, StepKind};
 use crate::peers::handshake::wiped;
 use crate::types::address;
-use crate::types::cluster::{too_high, ClusterState, Member, NodeId};
+use crate::types::cluster::{ClusterState, Member, NodeId, too_high};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::wire::MembershipContext;
 

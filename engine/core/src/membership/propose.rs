@@ -1,7 +1,7 @@
 //! Membership changes on the leader. It rejects a change that would lose the majority, and postpones the promotion of a
 //! learner that has not caught up.
 
-use super::change::{bounded, Change, Goal, Step, StepKind};
+use super::change::{Change, Goal, Step, StepKind, bounded};
 use super::majority::leaves_a_majority;
 use super::plan::plan;
 use crate::consensus::Consensus;

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, EntryType, Message, MessageType};
 
+use crate::Core;
 use crate::test_cores::{leader, lone_leader, message};
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
 use crate::types::entry_context::conf_change_of;
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::request::{MemberChange, Request};
-use crate::Core;
 
 /// Returns the membership changes that go into the log. Every write is synced immediately.
 fn changes(core: &mut Core) -> Vec<Vec<(i32, NodeId)>> {

@@ -19,7 +19,7 @@ use crate::types::entry::Entry;
 use crate::types::entry_context::{Context, Founding};
 use crate::types::entry_kind::EntryKind;
 use crate::types::log_state::{FOUNDING_INDEX, FOUNDING_TERM};
-use crate::types::machine_version::{knows, numbers, MachineVersion};
+use crate::types::machine_version::{MachineVersion, knows, numbers};
 use crate::types::wire::Hello;
 
 /// The directories listed in a bootstrap entry.

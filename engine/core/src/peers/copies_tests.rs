@@ -9,7 +9,7 @@ use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::log_state::{Identity, LogState};
 use crate::types::roll_call::Present;
 use crate::types::wire::{Hello, Verdict};
-use crate::{founding_digest, Core, CoreOptions, Rng};
+use crate::{Core, CoreOptions, Rng, founding_digest};
 
 /// Parses a list such as "1=h:1 2=h:2".
 fn addresses(list: &str) -> BTreeMap<NodeId, String> {

@@ -17,17 +17,16 @@ use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::types::cluster::{NodeId, Uid};
-use crate::types::config::{language_name, Config};
+use crate::types::config::{Config, language_name};
 use crate::types::log_state::FOUNDING_INDEX;
-use crate::types::wire::{Hello, Verdict, PROTOCOL_VERSION};
+use crate::types::wire::{Hello, PROTOCOL_VERSION, Verdict};
 
 /// The maximum number of characters of a peer's `cluster_id` to quote in an error.
 const MAX_NAME: usize = 100;
 
 /// Advice for a member that cannot continue with its data. It does not mention tickets, which `serve` and `run`
 /// cannot take.
-pub(crate) const REJOIN: &str =
-    "let it join again under a new id: start it with that id and an empty directory, then run raftify_cli member \
+pub(crate) const REJOIN: &str = "let it join again under a new id: start it with that id and an empty directory, then run raftify_cli member \
      replace ADDR OLD-ID NEW-ID NEW-ADDR. That needs a leader: if a majority has lost its data, keep all \
      directories and see raftify_cli recover --help";
 

@@ -13,8 +13,8 @@ use crate::types::error::ErrorCode;
 use crate::types::log_state::Identity;
 use crate::types::request::{Request, Ticket, Timeout};
 use crate::types::status::{Event, Role};
-use crate::types::wire::{DigestReport, Forward, Hello, Verdict, Welcome, PROTOCOL_VERSION};
-use crate::{founding_digest, new_log, Context, Core, CoreOptions, EntryKind, Origin};
+use crate::types::wire::{DigestReport, Forward, Hello, PROTOCOL_VERSION, Verdict, Welcome};
+use crate::{Context, Core, CoreOptions, EntryKind, Origin, founding_digest, new_log};
 
 const INCARNATION: Uid = Uid(77);
 

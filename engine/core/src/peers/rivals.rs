@@ -220,7 +220,7 @@ impl PeerTable {
                  bootstrapped cluster {ours}; node {peer} at {addr} still has the data of cluster {cluster}. \
                  {back}. If those are permanently lost, stop all nodes and run raftify_cli recover on the \
                  directory of node {peer}"
-                ))
+                ));
             }
             Some(Elder::Ours) => {
                 return Some(format!(
@@ -228,7 +228,7 @@ impl PeerTable {
                  the new cluster {cluster}; node {id} still has the data of cluster {ours}. {back}. If those \
                  are permanently lost, this cluster has lost its majority: stop all nodes and run raftify_cli \
                  recover on the directory of node {id}"
-                ))
+                ));
             }
             None => {}
         }

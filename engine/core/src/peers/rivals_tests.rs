@@ -9,7 +9,7 @@ use crate::types::cluster::{ClusterState, Member, Uid};
 use crate::types::request::Request;
 use crate::types::status::Event;
 use crate::types::wire::{Hello, Verdict, Welcome};
-use crate::{founding_digest, Core};
+use crate::{Core, founding_digest};
 
 const OTHER: Uid = Uid(78);
 

@@ -20,7 +20,7 @@ use prost::Message as _;
 use super::handshake::{Finding, REJOIN};
 use super::table::PeerTable;
 use crate::actions::Actions;
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;

@@ -1,13 +1,13 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::*;
+use crate::Core;
+use crate::CoreOptions;
 use crate::test_cores::{command, founders, leader, log, message, options, sent};
 use crate::types::cluster::ClusterState;
 use crate::types::log_state::LogWrite;
 use crate::types::status::Event;
-use crate::types::wire::{Welcome, PROTOCOL_VERSION};
-use crate::Core;
-use crate::CoreOptions;
+use crate::types::wire::{PROTOCOL_VERSION, Welcome};
 
 /// Node 1 leads this many members in term 3, and has committed index 10. Its directory knows this
 /// start, 7, and the one before.

@@ -8,9 +8,9 @@ use crate::test_cores::{follower, forwarded, forwarding, leader, let_in, lone_le
 use crate::types::budget::{Account, Budget};
 use crate::types::error::{Committed, Result};
 use crate::types::machine::{BatchTime, MachineAnswer, MachineRequest};
-use crate::types::request::{Attempt, InSession, Reply, Request, Token, FIRST_INTERNAL_TOKEN};
+use crate::types::request::{Attempt, FIRST_INTERNAL_TOKEN, InSession, Reply, Request, Token};
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
-use crate::{Core, PeerMessage, PREPARE_FORMAT};
+use crate::{Core, PREPARE_FORMAT, PeerMessage};
 
 const COST_US: Micros = 40_000;
 const SECOND: Micros = 1_000_000;

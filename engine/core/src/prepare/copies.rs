@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::held::{Held, Ticket};
-use super::{has_prepare_format, PrepareStep};
+use super::{PrepareStep, has_prepare_format};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::{CommandName, EarlierApply, Forecast};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::requests::Requests;
-use crate::types::entry_context::{in_session, is_conf_change, Context};
+use crate::types::entry_context::{Context, in_session, is_conf_change};
 use crate::types::entry_kind::EntryKind;
 
 /// A larger result is not sent between nodes, since each has it in its own session table.

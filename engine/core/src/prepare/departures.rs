@@ -10,15 +10,15 @@
 
 use std::collections::BTreeMap;
 
+use super::PrepareStep;
 use super::held::{Held, Ticket, Waiter};
 use super::turns::is_exempt;
-use super::PrepareStep;
 use crate::admission::Caller;
 use crate::clock::Micros;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::requests::pending::Departure;
 use crate::requests::Requests;
+use crate::requests::pending::Departure;
 use crate::types::cluster::NodeId;
 use crate::types::entry_kind::number_of;
 use crate::types::error::{Error, ErrorCode};

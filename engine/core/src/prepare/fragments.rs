@@ -4,8 +4,8 @@
 //! Invariant: in this leader's log, a first fragment is followed by the completing entry or by an empty fragment before
 //! any other entry that changes the state or the session table. Only the end of the term can cut that short.
 
-use super::held::Ticket;
 use super::PrepareStep;
+use super::held::Ticket;
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
@@ -79,10 +79,10 @@ impl PrepareStep {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Core;
     use crate::test_cores::lone_leader;
     use crate::types::machine::{MachineAnswer, MachineRequest};
     use crate::types::request::Request;
-    use crate::Core;
 
     fn preparing_leader() -> Core {
         let mut core = lone_leader();

@@ -52,7 +52,7 @@ use crate::requests::Requests;
 use crate::types::cluster::NodeId;
 use crate::types::disk::Room;
 use crate::types::entry::Entry;
-use crate::types::entry_context::{is_conf_change, Context};
+use crate::types::entry_context::{Context, is_conf_change};
 use crate::types::entry_kind::EntryKind;
 use crate::types::machine::MachineRequest;
 use crate::types::machine_version::PREPARE_FORMAT;
@@ -61,7 +61,7 @@ use crate::types::wire::ForwardAnswer;
 use copies::Copies;
 use fragments::Spanning;
 use held::{ForwardId, Held, HeldCommands, Waiter};
-use quota::{enforced_quota, Growth};
+use quota::{Growth, enforced_quota};
 use round::Round;
 use routes::Unconfirmed;
 use unlogged::{Answer, Unlogged};
@@ -168,11 +168,7 @@ impl PrepareStep {
     /// Returns what a heartbeat says about the open transaction: the log's last index, or 0 if there is none. An index
     /// stays meaningful if the heartbeat overtakes an append, or is overtaken by one (S36, transactions).
     pub(crate) fn open_transaction_index(&self, consensus: &Consensus) -> u64 {
-        if self.in_transaction || self.interrupted || self.awaits_replay {
-            consensus.last_index()
-        } else {
-            0
-        }
+        if self.in_transaction || self.interrupted || self.awaits_replay { consensus.last_index() } else { 0 }
     }
 
     /// Records the [`Self::open_transaction_index`] in a leader's heartbeat.

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use super::{has_prepare_format, PrepareStep};
+use super::{PrepareStep, has_prepare_format};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
 use crate::own_entries::Planned;
@@ -141,11 +141,11 @@ impl PrepareStep {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::PREPARE_FORMAT;
     use crate::test_cores::lone_leader;
     use crate::types::machine::{MachineAnswer, MachineRequest};
     use crate::types::prepare::PrepareVerdict;
     use crate::types::request::Request;
-    use crate::PREPARE_FORMAT;
 
     /// Proposes commands of these sizes, one at a time, to a state machine that rejects whatever it is asked about.
     /// Returns the sizes of the applied ones.

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::fragments::{check_fragments, exceeds_disk_quota, Spanning};
+use super::fragments::{Spanning, check_fragments, exceeds_disk_quota};
 use super::held::{Held, Ticket, Waiter};
 use super::quota::{quota_exceeded, quota_room};
 use super::unlogged::Answer;
-use super::{has_prepare_format, PrepareStep};
+use super::{PrepareStep, has_prepare_format};
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::Forecast;
@@ -21,7 +21,7 @@ use crate::peers::table::PeerTable;
 use crate::repair::pending_repair;
 use crate::requests::Requests;
 use crate::types::entry::{Entries, Entry};
-use crate::types::entry_context::{note_session, Context};
+use crate::types::entry_context::{Context, note_session};
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::MachineRequest;

@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 
 use super::held::{Held, HeldCommands, Ticket};
 use super::round::Judged;
-use super::{has_larger_queue, has_prepare_format, PrepareStep};
+use super::{PrepareStep, has_larger_queue, has_prepare_format};
 use crate::admission::{AdmissionControl, Allowance, Arrival, Caller, Candidate, Decision, Turn};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;

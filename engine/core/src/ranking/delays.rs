@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::local::Local;
 use crate::types::member_report::{Delay, DelayCause};
 

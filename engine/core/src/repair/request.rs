@@ -96,11 +96,11 @@ impl Repairs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Core;
     use crate::peers::handshake_tests::stranger;
     use crate::test_cores::leader;
     use crate::types::cluster::Uid;
     use crate::types::wire::Verdict;
-    use crate::Core;
 
     #[test]
     fn s26_a_repaired_cluster_rejects_a_release_without_repairs() {

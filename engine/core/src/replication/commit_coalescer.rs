@@ -16,8 +16,8 @@
 
 use std::collections::BTreeMap;
 
-use raft::eraftpb::{Message, MessageType};
 use raft::ProgressState;
+use raft::eraftpb::{Message, MessageType};
 
 use crate::clock::Micros;
 use crate::consensus::Consensus;

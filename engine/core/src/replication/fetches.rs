@@ -89,9 +89,9 @@ mod tests {
     use raft::eraftpb::{Message, MessageType};
 
     use super::*;
+    use crate::Core;
     use crate::test_cores::{chosen, command, message};
     use crate::types::cluster::NodeId;
-    use crate::Core;
     use crate::{Actions, PeerMessage};
 
     /// Returns the reads that the core asks for, and its appends as (peer, index before the entries, number of

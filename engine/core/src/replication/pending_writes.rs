@@ -7,7 +7,7 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 
 use crate::actions::{Actions, Outbound};
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;

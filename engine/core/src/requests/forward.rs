@@ -19,15 +19,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use super::Requests;
 use super::accepted_forwards::AcceptedForwards;
 use super::lost_leader::overwritten;
 use super::operation::ProposalPayload;
 use super::pending::{Departure, RequestState, Source};
-use super::Requests;
 use crate::actions::{Actions, PeerMessage};
 use crate::admission::Candidate;
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::pending::RequestState;
 use super::Requests;
-use crate::clock::{micros, Micros};
+use super::pending::RequestState;
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
@@ -308,11 +308,11 @@ mod tests {
     use raft::eraftpb::{Message, MessageType};
 
     use super::*;
+    use crate::Core;
     use crate::test_cores::{follower, forwarded, leader, let_in, message, sent};
     use crate::types::error::Committed;
     use crate::types::request::Request;
     use crate::types::wire::ForwardAnswer;
-    use crate::Core;
 
     const HOUR: Micros = 3_600_000_000;
 

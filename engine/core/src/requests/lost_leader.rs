@@ -3,9 +3,9 @@
 //! A request that was sent to the lost leader gets a grace period, in which that leader may still reply, or the
 //! request may appear in the log. The period ends early once neither is to be expected (S31, fast failover).
 
+use super::Requests;
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
-use super::Requests;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;

@@ -55,7 +55,7 @@ use crate::local::Local;
 use crate::membership::change::{AwaitedGoals, Change};
 use crate::peers::table::PeerTable;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
-use crate::types::request::{Completion, MemberChange, Reply, Token, NO_GROUP};
+use crate::types::request::{Completion, MemberChange, NO_GROUP, Reply, Token};
 use deadlines::Deadlines;
 use lost_leader::Grace;
 use operation::{Operation, SessionCommand};
@@ -440,10 +440,10 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
+    use crate::Core;
     use crate::test_cores::{follow, founders, leader, log, options, sent};
     use crate::types::cluster::ClusterState;
     use crate::types::request::Request;
-    use crate::Core;
     use crate::{Config, CoreOptions};
 
     /// Returns one of three nodes, which has heard of no leader.

@@ -10,7 +10,7 @@ use crate::types::entry::Entry;
 use crate::types::entry_context::{note_session, opened_session};
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest};
-use crate::types::request::{InSession, Reply, Request, Token, SESSION_WINDOW};
+use crate::types::request::{InSession, Reply, Request, SESSION_WINDOW, Token};
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
 use crate::{Context, Core, EntryKind, IncomingMessage, Origin, PeerMessage};
 

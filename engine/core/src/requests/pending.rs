@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::operation::Operation;
 use crate::admission::{Caller, Candidate};
-use crate::clock::{answer_margin, Micros};
+use crate::clock::{Micros, answer_margin};
 use crate::types::budget::Account;
 use crate::types::cluster::NodeId;
-use crate::types::request::{Group, Token, FIRST_INTERNAL_TOKEN, NO_GROUP};
+use crate::types::request::{FIRST_INTERNAL_TOKEN, Group, NO_GROUP, Token};
 use crate::types::wire::ForwardedProposal;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 
+use super::Requests;
 use super::operation::{Operation, ProposalPayload};
 use super::pending::{Pending, RequestState, Source};
-use super::Requests;
 use crate::admission::Candidate;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
@@ -17,7 +17,7 @@ use crate::types::budget::{fits_light_reserve, light_reserve, limit_for};
 use crate::types::entry::Entry;
 use crate::types::entry_context::note_session;
 use crate::types::error::{Error, ErrorCode, Result};
-use crate::types::request::{Token, FIRST_INTERNAL_TOKEN};
+use crate::types::request::{FIRST_INTERNAL_TOKEN, Token};
 
 /// The proposals of one forward, or the unsent ones of this node.
 pub(crate) struct NewProposals<Sizes, Commands> {

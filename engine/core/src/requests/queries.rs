@@ -32,17 +32,17 @@ use super::operation::{Operation, PendingQuery};
 use super::pending::{Pending, RequestState};
 use super::propose::overloaded;
 use super::query_queue::{Admitted, QueryQueue};
-use super::{Requests, INTERNAL_TOKEN};
+use super::{INTERNAL_TOKEN, Requests};
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;
-use crate::types::budget::{limit_for, Account, Reservation, ResultKind};
+use crate::types::budget::{Account, Reservation, ResultKind, limit_for};
 use crate::types::checksum::crc64;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::{MachineQuery, Outcome};
 use crate::types::query_line::{WaitLimit, WaitingQuery};
-use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
+use crate::types::request::{MAX_ANSWER, Query, Reply, Token};
 use crate::types::status::Role;
 
 /// The limit on the total size of outstanding queries. A single query may be larger.

@@ -1,11 +1,11 @@
 use std::collections::HashSet;
 
 use super::*;
+use crate::Core;
 use crate::test_cores::{leader, lone_leader, sent};
 use crate::types::budget::{Account, Budget};
 use crate::types::machine::{MachineAnswer, MachineQuery, MachineRequest, Outcome};
-use crate::types::request::{Query, Request, MAX_ANSWER};
-use crate::Core;
+use crate::types::request::{MAX_ANSWER, Query, Request};
 
 /// Everything that a core has said, with every write synced at once.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use super::queries_tests::{apply_one, asked_leader, serve};
 use super::*;
 use crate::types::budget::{Account, Budget};
 use crate::types::machine::MachineAnswer;
-use crate::types::query_turns::{commands_resume_at, QueryStep, QueryTurns};
+use crate::types::query_turns::{QueryStep, QueryTurns, commands_resume_at};
 use crate::types::request::{Query, Request};
 use crate::{Core, Rng};
 

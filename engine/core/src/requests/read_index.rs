@@ -18,12 +18,12 @@ use std::collections::BTreeMap;
 
 use raft::ReadState;
 
+use super::Requests;
 use super::operation::Operation;
 use super::pending::RequestState;
 use super::queries::Queries;
-use super::Requests;
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;

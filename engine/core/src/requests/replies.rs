@@ -1,8 +1,8 @@
 //! Turns the outcomes of commands, and the verdicts of the session table, into the replies to this node's requests.
 
+use super::Requests;
 use super::pending::RequestState;
 use super::watches::Changed;
-use super::Requests;
 use crate::apply::answers::{AppliedBatch, EarlyOutcome};
 use crate::apply::batch::{BatchResult, DecidedRequest, SessionDecision};
 use crate::apply::sessions::{EarlierApply, SessionVerdict};
@@ -96,11 +96,10 @@ fn applied_reply(index: u64, term: u64, outcome: Outcome) -> Result<Reply, Error
 fn not_applied_reply(index: u64, verdict: SessionVerdict) -> Result<Reply, Error> {
     Err(match verdict {
         SessionVerdict::Again(EarlierApply::Known { index, term, result }) => {
-            return applied_reply(index, term, result.map(Vec::from))
+            return applied_reply(index, term, result.map(Vec::from));
         }
         SessionVerdict::Again(EarlierApply::Lost { index } | EarlierApply::Pending { index }) => {
-            let text =
-                "an earlier attempt was applied, but its result is no longer stored; a node keeps up to 16 MiB of results \
+            let text = "an earlier attempt was applied, but its result is no longer stored; a node keeps up to 16 MiB of results \
                  for retries, and drops a reply that does not fit in max_reply_bytes";
             Error::new(ErrorCode::ResultLost, Committed::Yes, text).with_index(index).lasting()
         }

@@ -4,8 +4,8 @@
 //! A forward is repeated with its original number and proposals. The leader accepts each number once, so this is safe
 //! for every kind of request, with or without a session. Raft repeats its own messages.
 
-use super::forward::Forwards;
 use super::Requests;
+use super::forward::Forwards;
 use crate::actions::{Actions, PeerMessage};
 use crate::consensus::Consensus;
 use crate::local::Local;

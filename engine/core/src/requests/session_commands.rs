@@ -2,7 +2,7 @@
 
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
-use super::{Requests, INTERNAL_TOKEN};
+use super::{INTERNAL_TOKEN, Requests};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::local::Local;

@@ -3,7 +3,7 @@
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
 use super::withheld::UNCONFIRMED;
-use super::{fate, Requests};
+use super::{Requests, fate};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;

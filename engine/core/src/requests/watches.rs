@@ -30,11 +30,11 @@ use std::mem::take;
 
 use bytes::Bytes;
 
+use super::Requests;
 use super::operation::Operation;
 use super::propose::overloaded;
-use super::queries::{charged, size_of_result, Asked};
+use super::queries::{Asked, charged, size_of_result};
 use super::query_queue::QueryQueue;
-use super::Requests;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;

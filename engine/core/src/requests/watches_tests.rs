@@ -4,12 +4,12 @@ use proptest::prelude::*;
 
 use super::queries_tests::{apply_one, apply_with, asked_leader, serve};
 use super::*;
+use crate::Core;
 use crate::test_cores::{follow, follower};
 use crate::types::checksum::crc64;
 use crate::types::entry_kind::AdminCommand;
 use crate::types::machine::{MachineAnswer, MachineQuery, Outcome};
 use crate::types::request::{Query, Request};
-use crate::Core;
 
 fn watch(seen: &'static str, not_before: u64) -> Request {
     Request::Query(Query { data: "total".into(), not_before, seen: Some(crc64(seen.as_bytes())), ..Query::default() })

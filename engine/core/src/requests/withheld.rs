@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::pending::RequestState;
 use super::Requests;
+use super::pending::RequestState;
 use crate::clock::Micros;
 use crate::local::Local;
 use crate::types::error::{Committed, Error, ErrorCode};
@@ -26,8 +26,7 @@ pub(super) struct WithheldRejections {
     discarded: BTreeSet<u64>,
 }
 
-pub(super) const UNCONFIRMED: &str =
-    "the store rejected it on this node with an error that the process may have caused, \
+pub(super) const UNCONFIRMED: &str = "the store rejected it on this node with an error that the process may have caused, \
     such as a closed connection, and the other voters have not confirmed that. The outcome is unknown: read the state \
     before you repeat the command";
 

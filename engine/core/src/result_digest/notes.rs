@@ -53,8 +53,8 @@ pub(crate) struct DigestPoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::result_digest::tests::{node, RAISED};
     use crate::result_digest::ResultDigest;
+    use crate::result_digest::tests::{RAISED, node};
 
     #[test]
     fn whoever_comes_back_goes_on_with_the_sum_of_where_it_begins() {

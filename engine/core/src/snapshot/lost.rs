@@ -3,7 +3,7 @@
 //! If nothing was applied since, the new snapshot has the same index. A false report costs one snapshot, and removes
 //! nothing that the log needs.
 
-use super::{header_at, SnapshotInProgress, Snapshots};
+use super::{SnapshotInProgress, Snapshots, header_at};
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::{CommandName, Sessions};
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::consensus::Consensus;
 use crate::disk::SnapshotAdvice;
 use crate::known_bugs::{self, Bug};

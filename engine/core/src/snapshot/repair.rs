@@ -15,7 +15,7 @@ use crate::apply::sessions::Sessions;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::repair::{backup_path, first_missed_repair, keeps_state, pending_repair, Repairs};
+use crate::repair::{Repairs, backup_path, first_missed_repair, keeps_state, pending_repair};
 use crate::replication::pending_writes::PendingWrites;
 use crate::types::cluster::NodeId;
 use crate::types::log_state::SnapshotMeta;

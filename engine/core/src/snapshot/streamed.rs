@@ -5,7 +5,7 @@
 
 use super::disk::takes_snapshots;
 use super::index_jump::pending_jump;
-use super::{fills_quota, header_at, is_machine_ahead, trailing_bytes, SnapshotInProgress, Snapshots};
+use super::{SnapshotInProgress, Snapshots, fills_quota, header_at, is_machine_ahead, trailing_bytes};
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use raft::eraftpb::{Message, MessageType};
 use raft::SnapshotStatus;
+use raft::eraftpb::{Message, MessageType};
 
 use super::stagger::ByteStagger;
-use super::{position, Snapshots};
+use super::{Snapshots, position};
 use crate::actions::{Actions, SnapshotSend};
 use crate::apply::sessions::Sessions;
 use crate::consensus::Consensus;

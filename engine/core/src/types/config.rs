@@ -13,7 +13,7 @@ use super::prepare::PrepareMode;
 use super::request::has_prefix;
 use super::status::ShareStatus;
 use super::timing::{
-    GivenTiming, DEFAULT_ELECTION_TICKS, DEFAULT_ELECTION_TIMEOUT, DEFAULT_HEARTBEAT_TICKS, DEFAULT_TICK,
+    DEFAULT_ELECTION_TICKS, DEFAULT_ELECTION_TIMEOUT, DEFAULT_HEARTBEAT_TICKS, DEFAULT_TICK, GivenTiming,
     MAX_ELECTION_TICKS, MIN_TICK,
 };
 
@@ -712,11 +712,7 @@ impl Config {
 
     /// The age at which a write counts as hung (S4, hung disk).
     pub fn hung_write_after(&self) -> Duration {
-        if self.hung_write.is_zero() {
-            self.work_timeout().saturating_mul(2)
-        } else {
-            self.hung_write
-        }
+        if self.hung_write.is_zero() { self.work_timeout().saturating_mul(2) } else { self.hung_write }
     }
 
     /// The number of ticks after which an application that accepts no work counts as hung.

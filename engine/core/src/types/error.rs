@@ -245,11 +245,7 @@ impl Error {
         let is_logged_rejection = self.committed == Committed::No
             && self.index.is_some()
             && matches!(self.code, ApplyFailed | ProposalTooLarge | QuotaExceeded | ResultLost | Timeout);
-        if is_logged_rejection {
-            Committed::No
-        } else {
-            earlier.and(self.committed)
-        }
+        if is_logged_rejection { Committed::No } else { earlier.and(self.committed) }
     }
 
     /// Returns this error with the outcome of all attempts. If that differs from this attempt's, the message says why.

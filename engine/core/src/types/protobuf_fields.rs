@@ -1,8 +1,8 @@
 //! Scans the fields of an encoded protobuf message without decoding it. A two-byte empty list element decodes
 //! to a whole struct, so code that handles untrusted messages counts the elements first.
 
-use prost::encoding::{decode_key, decode_varint, WireType};
 use prost::DecodeError;
+use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// The bytes are not a protobuf message, or not one that is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,12 +5,12 @@
 //! Everything except the entries is left to raft's own codec.
 
 use bytes::{Bytes, BytesMut};
-use prost::encoding::{decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint, WireType};
+use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint};
 use prost_raft::Message as _;
 use raft::eraftpb::Message;
 use smallvec::SmallVec;
 
-use super::entry::{Entries, Entry, EntryContext, APART};
+use super::entry::{APART, Entries, Entry, EntryContext};
 use super::incoming_message::IncomingMessage;
 
 /// The field numbers: `ENTRIES` is a field of a message, the others are fields of an entry.
@@ -47,11 +47,7 @@ fn malformed(_: impl std::fmt::Display) -> Unreadable {
 
 /// The length of a number's field. A field whose number is 0 is left out.
 fn number_len(value: u64) -> usize {
-    if value == 0 {
-        0
-    } else {
-        encoded_len_varint(value).saturating_add(1)
-    }
+    if value == 0 { 0 } else { encoded_len_varint(value).saturating_add(1) }
 }
 
 /// The length of a field with contents of this length, where the field's tag takes one byte.
@@ -60,11 +56,7 @@ pub fn field_len(len: usize) -> usize {
 }
 
 fn bytes_len(bytes: &[u8]) -> usize {
-    if bytes.is_empty() {
-        0
-    } else {
-        field_len(bytes.len())
-    }
+    if bytes.is_empty() { 0 } else { field_len(bytes.len()) }
 }
 
 /// The entry's type as protobuf encodes a number that may be negative.

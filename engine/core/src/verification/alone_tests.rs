@@ -1,9 +1,9 @@
 //! The passes of a cluster of one (S47, checked replay).
 
+use crate::Core;
 use crate::test_cores::lone_leader;
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::verification::SliceDigest;
-use crate::Core;
 
 /// Runs the node for ten seconds, and returns how many slices it has hashed.
 fn run(core: &mut Core) -> usize {

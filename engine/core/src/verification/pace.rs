@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::clock::{micros, Micros};
+use crate::clock::{Micros, micros};
 use crate::local::Local;
 use crate::types::cluster::NodeId;
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message as _;
 use raft::ProgressState;
 
-use super::compare::{first_difference, merged, printable, MAX_DIFFERENCES};
-use super::{differences, Checks};
+use super::compare::{MAX_DIFFERENCES, first_difference, merged, printable};
+use super::{Checks, differences};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;

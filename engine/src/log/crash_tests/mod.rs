@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use super::model_tests::{write_of, Model, Op};
-use super::open::{check, OpenedLog};
+use super::model_tests::{Model, Op, write_of};
+use super::open::{OpenedLog, check};
 use super::tests::{open, with_both_engines};
 use crate::config::LogEngine;
 use crate::core::Rng;
 use crate::error::{Committed, ErrorCode};
 use crate::log_state::LogWrite;
-use disk::{read_trace, Change, Disk, Kept};
+use disk::{Change, Disk, Kept, read_trace};
 
 with_both_engines!(
     child_that_writes_its_story,

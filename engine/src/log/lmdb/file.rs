@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::REMEDY;
 
-use super::format::{page_flags, u16_at, u32_at, word_at, PageKind, PAGE_HEADER, WORD};
-use super::meta::{Root, Roots, META_SIZE, TXN_AT};
+use super::format::{PAGE_HEADER, PageKind, WORD, page_flags, u16_at, u32_at, word_at};
+use super::meta::{META_SIZE, Root, Roots, TXN_AT};
 use super::page::{Links, Page, Value};
 
 /// The number of bytes that a disk writes atomically. The first sector of a meta page holds everything that LMDB

@@ -40,9 +40,5 @@ pub(crate) enum PageKind {
 
 /// Compares two keys of the main tree (bytes) or of the free tree (numbers).
 pub(crate) fn compare_keys(numbers: bool, a: &[u8], b: &[u8]) -> Ordering {
-    if numbers {
-        word_at(a, 0).cmp(&word_at(b, 0))
-    } else {
-        a.cmp(b)
-    }
+    if numbers { word_at(a, 0).cmp(&word_at(b, 0)) } else { a.cmp(b) }
 }

@@ -2,7 +2,7 @@
 
 use crate::checksum;
 
-use super::format::{page_flags, u16_at, u32_at, word_at, PageKind, PAGE_HEADER, WORD};
+use super::format::{PAGE_HEADER, PageKind, WORD, page_flags, u16_at, u32_at, word_at};
 
 const MAGIC: u32 = 0xBEEF_C0DE;
 const DATA_VERSION: u32 = 1;

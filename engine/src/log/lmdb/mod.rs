@@ -28,7 +28,7 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 
 use super::fail_stop::FailStop;
-use super::files::{self, corrupt, NumberFile};
+use super::files::{self, NumberFile, corrupt};
 use super::load::{self, Loaded};
 use super::lock::DirectoryLock;
 use super::options::{EngineLog, LogOptions};

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::format::{u16_at, u32_at, word_at, PageKind, PAGE_HEADER, WORD};
+use super::format::{PAGE_HEADER, PageKind, WORD, u16_at, u32_at, word_at};
 
 const NODE_HEADER: usize = 8;
 /// The flag of a value stored on overflow pages.

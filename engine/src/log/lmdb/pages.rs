@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 
 use crate::error::Result;
 use crate::log::lmdb::file::PageFile;
-use crate::log::lmdb::format::{compare_keys, word_at, PageKind, MAX_DEPTH, PAGE_HEADER, WORD};
+use crate::log::lmdb::format::{MAX_DEPTH, PAGE_HEADER, PageKind, WORD, compare_keys, word_at};
 use crate::log::lmdb::meta::{Root, Tree};
 use crate::log::lmdb::page::Value;
 

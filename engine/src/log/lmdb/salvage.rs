@@ -15,7 +15,7 @@ use super::view::some_entries;
 use crate::core::FOUNDING_INDEX;
 use crate::entry::{Entries, Entry};
 use crate::error::{ErrorCode, Result};
-use crate::log::files::{corrupt, missing_entry, NumberFile, DATA_FILE};
+use crate::log::files::{DATA_FILE, NumberFile, corrupt, missing_entry};
 use crate::log::load::load;
 use crate::log::record::{self, Key, Proof, SmallRecords};
 use crate::log::salvage::{Run, Salvage};

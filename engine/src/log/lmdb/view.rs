@@ -11,7 +11,7 @@ use super::pages;
 use super::proof::Newest;
 use crate::entry::{Entries, Entry};
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{self, corrupt, missing_entry, NumberFile};
+use crate::log::files::{self, NumberFile, corrupt, missing_entry};
 use crate::log::lmdb;
 use crate::log::load::record_error;
 use crate::log::record::{self, Key, SmallRecords};

@@ -223,11 +223,7 @@ impl LmdbWriter {
 /// otherwise.
 fn entry_room(entry: &crate::entry::Entry) -> u64 {
     let size = (entry.data.len() as u64).saturating_add(entry.context.len() as u64).saturating_add(80);
-    if size > 1900 {
-        size.div_ceil(4096).saturating_add(1).saturating_mul(4096)
-    } else {
-        size.saturating_mul(2)
-    }
+    if size > 1900 { size.div_ceil(4096).saturating_add(1).saturating_mul(4096) } else { size.saturating_mul(2) }
 }
 
 impl Store for LmdbWriter {

@@ -13,7 +13,7 @@ use crate::log::files::{corrupt, mixed_logs};
 
 use super::frame::{Claim, FrameHeader};
 use super::segment_file::SegmentFile;
-use super::walk::{fault, first_claim, Walk};
+use super::walk::{Walk, fault, first_claim};
 
 /// One live segment.
 #[derive(Debug)]

@@ -17,7 +17,7 @@
 //! and the resulting bounds of the log.
 
 use crate::checksum;
-use crate::log::record::{u32_at, u64_at, Fault, Meta};
+use crate::log::record::{Fault, Meta, u32_at, u64_at};
 
 /// Highest format this version reads, and the one it writes.
 pub(crate) const FORMAT: u8 = 1;

@@ -5,8 +5,8 @@ use crate::log::record::{Fault, Meta};
 use crate::sys::direct_file::PAGE;
 
 use super::frame::{
-    crc_of, padding, FrameHeader, CRC_AT, FIRST_OF_SEGMENT, FORMAT, HEADER, KIND_CLEAR, KIND_CUT, KIND_ENTRIES, MAGIC,
-    RECORD_HEADER,
+    CRC_AT, FIRST_OF_SEGMENT, FORMAT, FrameHeader, HEADER, KIND_CLEAR, KIND_CUT, KIND_ENTRIES, MAGIC, RECORD_HEADER,
+    crc_of, padding,
 };
 use super::pieces::Pieces;
 

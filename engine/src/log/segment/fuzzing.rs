@@ -3,11 +3,11 @@
 
 use arbitrary::{Result, Unstructured};
 
-use super::frame::{self, records, Claim, FrameHeader};
+use super::frame::{self, Claim, FrameHeader, records};
 use super::frame_builder::FrameBuilder;
 use crate::config::LogEngine;
 use crate::entry::Entry;
-use crate::fuzzing::{bounded, PER_BYTE};
+use crate::fuzzing::{PER_BYTE, bounded};
 use crate::log::open::check;
 use crate::log::record::{self, Meta};
 use crate::log::{files, inspect, samples};

@@ -16,7 +16,7 @@ use crate::log::record;
 use crate::log::traits::{Small, View};
 
 use super::frame::{Claim, HEADER};
-use super::open::{read, Found};
+use super::open::{Found, read};
 use super::reader::Block;
 
 /// How many times to walk the chain before reporting corruption.

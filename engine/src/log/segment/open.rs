@@ -15,17 +15,17 @@ use raft::eraftpb::HardState;
 use crate::core::SessionNotes;
 use crate::error::{Error, Result};
 use crate::log::fail_stop::FailStop;
-use crate::log::files::{self, corrupt, NumberFile};
-use crate::log::load::{record_error, Loaded};
+use crate::log::files::{self, NumberFile, corrupt};
+use crate::log::load::{Loaded, record_error};
 use crate::log::lock::DirectoryLock;
 use crate::log::open::NewLog;
 use crate::log::options::{EngineLog, LogOptions};
 use crate::log::pending_state::PendingState;
 use crate::log::record::{self, Bounds, Fault, Meta};
 use crate::log_state::LogState;
-use crate::sys::direct_file::{read_ahead, read_no_further, IoThrottle};
+use crate::sys::direct_file::{IoThrottle, read_ahead, read_no_further};
 
-use super::chain::{frames, Chain, End};
+use super::chain::{Chain, End, frames};
 use super::entry_index::{EntryIndex, EntryLocations};
 use super::frame::FrameHeader;
 use super::frame_builder::FrameBuilder;
@@ -33,8 +33,8 @@ use super::pool::{self, Pool};
 use super::reader::{Block, SegmentReader};
 use super::replay::Replay;
 use super::segment_file::SegmentFile;
-use super::shared::{header_of, SegmentShared};
-use super::walk::{fault, Walk};
+use super::shared::{SegmentShared, header_of};
+use super::walk::{Walk, fault};
 use super::writer::{ActiveSegment, SegmentWriter};
 
 /// Creates a log with one segment and one frame in the empty directory `fresh`. The log is durable on return.
@@ -278,13 +278,9 @@ fn rewrite(log_dir: &Path, options: &LogOptions, found: Found, known_durable: bo
         out.own().extend_from_slice(value);
         Ok::<(), Error>(())
     })?;
-    let oldest = locations.get(bounds.first).map_or(generation, |p| {
-        if p.segment < old.first.generation {
-            p.segment
-        } else {
-            generation
-        }
-    });
+    let oldest = locations
+        .get(bounds.first)
+        .map_or(generation, |p| if p.segment < old.first.generation { p.segment } else { generation });
     let header = FrameHeader {
         generation,
         first_of_segment: true,

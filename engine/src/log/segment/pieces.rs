@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::entry::{Entry, APART};
+use crate::entry::{APART, Entry};
 use crate::log::record::{self, Fault};
 
 #[derive(Debug, Default)]

@@ -455,7 +455,7 @@ mod tests {
 
     use super::*;
     use crate::log::segment::SEGMENT_SIZE;
-    use crate::sys::faults::{fail_next, Fault};
+    use crate::sys::faults::{Fault, fail_next};
 
     const SIZE: u64 = 64 << 10;
 

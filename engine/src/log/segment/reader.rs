@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::entry::{Entries, Entry};
 use crate::error::Result;
 use crate::log::load::record_error;
-use crate::log::record::{self, Fault, ENTRY_HEADER};
+use crate::log::record::{self, ENTRY_HEADER, Fault};
 use crate::log::traits::{LogReader, LostFile};
 use crate::sys::open_files::loss_of;
 

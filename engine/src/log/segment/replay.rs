@@ -9,11 +9,11 @@ use raft::eraftpb::HardState;
 
 use crate::core::SessionNotes;
 use crate::log::load::{self, Loaded};
-use crate::log::record::{self, damaged, Bounds, Fault, SmallRecords};
+use crate::log::record::{self, Bounds, Fault, SmallRecords, damaged};
 use crate::log_state::LogState;
 
 use super::entry_index::{EntryLocation, EntryLocations};
-use super::frame::{records, Frame, FrameHeader, Record, HEADER};
+use super::frame::{Frame, FrameHeader, HEADER, Record, records};
 
 #[derive(Default)]
 pub(crate) struct Replay {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use crate::error::{Error, Result};
 use crate::log::files;
 use crate::sys::descriptors::retry_while_out_of_descriptors;
-use crate::sys::direct_file::{allocate, read_no_further, DirectFile, IoThrottle, Piece};
+use crate::sys::direct_file::{DirectFile, IoThrottle, Piece, allocate, read_no_further};
 use crate::sys::log_syncs;
 use crate::sys::private;
 

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::log::files::{corrupt, too_new};
 use crate::log::record::Fault;
 
-use super::frame::{self, Claim, Frame, ALIGN, HEADER, MAGIC};
+use super::frame::{self, ALIGN, Claim, Frame, HEADER, MAGIC};
 use super::read_buffer;
 use super::segment_file::SegmentFile;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::{Failure, Store};
-use crate::log::files::{self, contradiction, NumberFile};
+use crate::log::files::{self, NumberFile, contradiction};
 use crate::log::pending_state::{PendingState, Step};
 use crate::log::record::{Fault, Meta};
 use crate::log_state::LogWrite;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::outcome_files::{mark_diverged, mark_restarted, Page};
 use crate::log::DirectoryLock;
+use crate::log::outcome_files::{Page, mark_diverged, mark_restarted};
 use crate::sys::threads;
 
 /// Records that a diverged node has restarted, and writes `notes`, before the state machine receives its first

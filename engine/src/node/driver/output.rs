@@ -5,14 +5,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Driver;
+use crate::Uid;
 use crate::core::types::handover::{Handover, Reason};
 use crate::error::{Committed, Error, ErrorCode};
-use crate::request::{Completion, Reply, FIRST_INTERNAL_TOKEN};
+use crate::request::{Completion, FIRST_INTERNAL_TOKEN, Reply};
 use crate::status::{Event, Role, Status};
 use crate::sys::locks::lock;
 use crate::transport::MembersWire;
 use crate::verification::{Difference, Group, ReplacedState};
-use crate::Uid;
 
 /// How long the application may take no work before clients hear of it.
 const BLOCKED_AFTER: Duration = Duration::from_millis(250);

@@ -17,10 +17,10 @@ use crate::log::SnapshotMeta;
 use crate::node::chunks::ChunkJob;
 use crate::node::inbox::Input;
 use crate::node::threads::Work;
-use crate::request::{Token, FIRST_INTERNAL_TOKEN};
+use crate::request::{FIRST_INTERNAL_TOKEN, Token};
 use crate::snapshots::wire_header;
 use crate::transport::{
-    decode_message, encode_entries, Encoded, Incoming, Lane, Outgoing, OutgoingKind, Permit, Unreachable,
+    Encoded, Incoming, Lane, Outgoing, OutgoingKind, Permit, Unreachable, decode_message, encode_entries,
 };
 use crate::wire::{Hello, Item, ItemBody, SnapshotHeader, Verdict, Welcome};
 
@@ -353,7 +353,7 @@ impl Driver {
     }
 
     /// Returns a function that tells the driver of damage in the file of the snapshot at `index`.
-    pub(super) fn snapshot_damaged(&self, index: u64) -> impl Fn(Error) + Send + Sync + 'static {
+    pub(super) fn snapshot_damaged(&self, index: u64) -> impl Fn(Error) + Send + Sync + 'static + use<> {
         let inbox = self.inbox.clone();
         move |error| {
             // A node that has ended needs no snapshot, so a failed send does not matter.

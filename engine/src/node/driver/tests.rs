@@ -18,7 +18,7 @@ use crate::log::SnapshotMeta;
 use crate::node::open;
 use crate::request::{Reply, Request, Timeout};
 use crate::status::Event;
-use crate::transport::{decode_message, Encoded, Outgoing};
+use crate::transport::{Encoded, Outgoing, decode_message};
 use crate::wire::{Forward, Frame, Hello, ItemBody, PROTOCOL_VERSION};
 
 /// A sink that keeps the tokens of completions and ignores everything else.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::sync::oneshot;
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
@@ -17,10 +17,10 @@ use super::socket::Socket;
 use super::tcp::Tcp;
 use crate::error::ErrorCode;
 use crate::transport::protocol::error_text::chain;
-use crate::transport::tls::reason::{handshake, Side};
-use crate::transport::tls::verifier::diagnosed;
 use crate::transport::tls::DialConfig;
-use crate::transport::types::unreachable::{Unreachable, CONNECTION_LIMIT_ADVICE};
+use crate::transport::tls::reason::{Side, handshake};
+use crate::transport::tls::verifier::diagnosed;
+use crate::transport::types::unreachable::{CONNECTION_LIMIT_ADVICE, Unreachable};
 
 /// Timeouts for an outgoing connection.
 #[derive(Clone, Copy)]

@@ -11,11 +11,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::net::{lookup_host, TcpStream};
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 
-use super::dial_any::{dial_any, open_tcp, LastReached};
+use super::dial_any::{LastReached, dial_any, open_tcp};
 use crate::sys::locks::lock;
 use crate::transport::types::unreachable::Unreachable;
 

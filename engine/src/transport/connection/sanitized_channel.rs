@@ -8,9 +8,9 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::Channel;
-use tonic::Status;
 use tower::Service;
 
 const DETAILS: &str = "grpc-status-details-bin";

@@ -5,11 +5,11 @@ use prost::Message;
 use tokio::time::timeout;
 
 use super::dial;
-use crate::transport::connection::connect::{connect, DialTimeouts};
+use crate::transport::connection::connect::{DialTimeouts, connect};
 use crate::transport::protocol::limits;
 use crate::transport::protocol::methods::PEER;
 use crate::transport::state::shared::TransportShared;
-use crate::wire::{Hello, Welcome, PROTOCOL_VERSION};
+use crate::wire::{Hello, PROTOCOL_VERSION, Welcome};
 
 /// Returns the `Hello` of the node at `addr`, or `None` if no node responds in time.
 ///

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
@@ -24,7 +24,7 @@ use crate::transport::protocol::methods::{CHUNK, KEEPALIVE_INTERVAL, SNAPSHOT};
 use crate::transport::state::inbound::Inbound;
 use crate::transport::state::shared::Registration;
 use crate::transport::types::incoming::Incoming;
-use crate::transport::types::snapshot_files::{blocking, read_chunk, SnapshotSource};
+use crate::transport::types::snapshot_files::{SnapshotSource, blocking, read_chunk};
 use crate::wire::{
     Hello, SnapshotChunk, SnapshotDown, SnapshotDownBody, SnapshotHeader, SnapshotOpen, SnapshotUp, SnapshotUpBody,
     StreamKind, Welcome,

@@ -4,13 +4,13 @@
 //! malformed call does not affect the others.
 
 use bytes::Bytes;
-use prost::encoding::decode_varint;
 use prost::Message;
+use prost::encoding::decode_varint;
 
-use super::codec::{call_to_wire, decode_answer, decode_call, AnswerWire, CallWire};
+use super::codec::{AnswerWire, CallWire, call_to_wire, decode_answer, decode_call};
 use super::methods::CALLS_MESSAGE;
 use crate::error::Result;
-use crate::protobuf_fields::{walk, Malformed};
+use crate::protobuf_fields::{Malformed, walk};
 use crate::request::{Reply, Request, Timeout};
 
 /// The first byte of a message that carries the member list.

@@ -10,13 +10,13 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 
 use crate::cluster::ClusterState;
-use crate::core::types::machine_version::{MachineVersion, MAX_KNOWN};
+use crate::core::types::machine_version::{MAX_KNOWN, MachineVersion};
 use crate::entry::APART;
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::protobuf_fields::{walk, Malformed};
+use crate::protobuf_fields::{Malformed, walk};
 use crate::request::{
-    AdminCommand, Attempt, Group, InSession, MemberChange, Query, Reply, Request, SnapshotInfo, Ticket, Timeout,
-    MAX_CHANGES,
+    AdminCommand, Attempt, Group, InSession, MAX_CHANGES, MemberChange, Query, Reply, Request, SnapshotInfo, Ticket,
+    Timeout,
 };
 
 /// Largest answer to a call, in bytes. If `apply` returned more, the client is told that the result

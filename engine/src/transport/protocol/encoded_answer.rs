@@ -2,10 +2,10 @@
 //! of the methods `Call` and `Calls` passes through [`EncodedAnswer::new`].
 
 use bytes::Bytes;
-use prost::encoding::{encode_key, encode_varint, uint64, WireType};
+use prost::encoding::{WireType, encode_key, encode_varint, uint64};
 
-use super::codec::{encode_answer, MAX_REPLY};
-use crate::budget::{result_dropped, Account, ResultKind, SMALL_REPLY_BYTES};
+use super::codec::{MAX_REPLY, encode_answer};
+use crate::budget::{Account, ResultKind, SMALL_REPLY_BYTES, result_dropped};
 use crate::error::{Committed, Result};
 use crate::request::Reply;
 

@@ -7,8 +7,8 @@
 use std::marker::PhantomData;
 
 use bytes::{Buf, BufMut, Bytes};
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::Status;
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::checksum;
 

@@ -7,14 +7,14 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::{Body, Frame};
 use tokio_stream::Stream;
 use tonic::{Code, Status};
 
-use super::envelope::{self, Parts, OVERHEAD};
+use super::envelope::{self, OVERHEAD, Parts};
 
 /// The length of gRPC's prefix of a message: whether the message is compressed, and its length.
 pub const PREFIX: usize = 5;

@@ -5,19 +5,19 @@
 //! until they have been written.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
-use std::task::{ready, Context, Poll};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use http::header::{HeaderMap, HeaderValue, CONTENT_TYPE};
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use http_body::Frame;
 use tokio_stream::Stream;
-use tonic::body::Body;
 use tonic::Status;
+use tonic::body::Body;
 
 use super::envelope::{self, OVERHEAD};
-use super::message_stream::{put_prefix, CHUNK_BYTES, PREFIX};
+use super::message_stream::{CHUNK_BYTES, PREFIX, put_prefix};
 use crate::budget::{Account, Budget, CallAccount, SMALL_REPLY_BYTES};
 
 pub type HttpAnswer = http::Response<Body>;

@@ -34,7 +34,7 @@ use crate::log::SnapshotMeta;
 use crate::request::{Reply, Request, Timeout};
 use crate::snapshots::BackupFile;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
-use crate::transport::protocol::codec::{error_from_wire, error_to_wire, ErrorWire};
+use crate::transport::protocol::codec::{ErrorWire, error_from_wire, error_to_wire};
 use crate::transport::protocol::envelope::{Envelope, OVERHEAD};
 use crate::transport::protocol::error_text::chain;
 use crate::transport::protocol::limits;
@@ -44,7 +44,7 @@ use crate::transport::state::inbound::Inbound;
 use crate::transport::state::shared::MAX_BACKUPS;
 use crate::transport::types::backup_stream::BackupStream;
 use crate::transport::types::incoming::Incoming;
-use crate::transport::types::snapshot_files::{blocking, read_chunk, SnapshotSource};
+use crate::transport::types::snapshot_files::{SnapshotSource, blocking, read_chunk};
 
 /// How many attempts to make if the snapshot is replaced by a newer one before it can be opened.
 const TRIES: usize = 10;

@@ -30,7 +30,7 @@ use super::home_cluster::{ClientLink, NodeCluster};
 use crate::cluster::Uid;
 use crate::core::answer_margin;
 use crate::error::Result;
-use crate::request::{late_for_window, Group, Reply, Request, Token, NO_GROUP};
+use crate::request::{Group, NO_GROUP, Reply, Request, Token, late_for_window};
 use crate::sys::locks::lock;
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
 use crate::transport::protocol::calls_codec::{
@@ -466,7 +466,7 @@ mod tests {
     use super::*;
     use crate::error::{Committed, Error, ErrorCode};
     use crate::request::Timeout;
-    use crate::transport::protocol::calls_codec::{decode_calls, decode_overload_timeouts, ClientMessage};
+    use crate::transport::protocol::calls_codec::{ClientMessage, decode_calls, decode_overload_timeouts};
 
     fn propose() -> Request {
         Request::Propose(vec![7; 100].into())

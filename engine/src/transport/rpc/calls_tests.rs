@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use tokio::sync::{mpsc, watch};
-use tonic::body::Body;
 use tonic::Status;
+use tonic::body::Body;
 use tower::Service;
 
 use super::client::Sent;
@@ -19,7 +19,7 @@ use super::client_connection::ClientConnection;
 use super::home_cluster::ClientLink;
 use crate::error::{Committed, Error, ErrorCode};
 use crate::request::{Reply, Request};
-use crate::transport::connection::connect::{connect, DialTimeouts};
+use crate::transport::connection::connect::{DialTimeouts, connect};
 use crate::transport::connection::host_names::HostNames;
 use crate::transport::protocol::calls_codec::encode_numbered;
 use crate::transport::protocol::envelope::Envelope;
@@ -29,7 +29,7 @@ use crate::transport::server::service::RaftService;
 use crate::transport::state::access::Caller;
 use crate::transport::state::inbound::Accepted;
 use crate::transport::state::shared::TransportShared;
-use crate::transport::tests::{run, sealed, settings, stranger, Host};
+use crate::transport::tests::{Host, run, sealed, settings, stranger};
 use crate::transport::*;
 
 async fn connected(addr: &str) -> ClientConnection {

@@ -2,21 +2,21 @@
 //! command (S15, three outcomes).
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use tokio_stream::Stream;
-use tonic::client::Grpc;
 use tonic::Status;
+use tonic::client::Grpc;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::transport::connection::sanitized_channel::SanitizedChannel;
-use crate::transport::protocol::codec::{decode_answer, encode_call, MAX_REPLY};
+use crate::transport::protocol::codec::{MAX_REPLY, decode_answer, encode_call};
 use crate::transport::protocol::envelope::{Envelope, OVERHEAD};
 use crate::transport::protocol::error_text::{chain, of_status};
 use crate::transport::protocol::methods::{CALL, REFUSED};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::call_stream::{Asked, CallStream};
-use super::client::{ask, Sent};
+use super::client::{Sent, ask};
 use super::home_cluster::ClientLink;
 use crate::error::Result;
 use crate::request::{Reply, Request, Token};

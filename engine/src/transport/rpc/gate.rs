@@ -10,7 +10,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Timeout};
 use crate::transport::state::access::{Action, Caller};
 use crate::transport::state::shared::TransportShared;
-use crate::transport::types::answer_slot::{unanswered, AnswerSlot};
+use crate::transport::types::answer_slot::{AnswerSlot, unanswered};
 use crate::transport::types::answer_stream::EndOfCalls;
 use crate::transport::types::incoming::Incoming;
 

@@ -14,8 +14,8 @@
 //!   of trailing log. Nothing about a stream is stored.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-use super::backup::{part, refuse, send_part, unexpected_reply, with_keepalives, BackupPartBody, Download, Piece};
+use super::backup::{BackupPartBody, Download, Piece, part, refuse, send_part, unexpected_reply, with_keepalives};
 use super::gate::Gate;
 use super::home_cluster::ClientLink;
 use crate::budget::ResultKind;

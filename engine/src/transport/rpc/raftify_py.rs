@@ -11,13 +11,13 @@ use std::sync::atomic::Ordering;
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{decode_varint, string};
 use serde_json::json;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::Status as Failure;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use super::gate::Gate;
 use crate::cluster::NodeId;
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::protobuf_fields::{walk, Malformed};
+use crate::protobuf_fields::{Malformed, walk};
 use crate::request::{MemberChange, Reply, Request, Timeout};
 use crate::status::Status;
 use crate::transport::state::access::Action;

@@ -17,11 +17,11 @@ use crate::error::Result;
 use crate::request::Reply;
 use crate::transport::protocol::codec::decode_unary_call;
 use crate::transport::protocol::encoded_answer::EncodedAnswer;
-use crate::transport::protocol::envelope::{Open, OVERHEAD};
+use crate::transport::protocol::envelope::{OVERHEAD, Open};
 use crate::transport::protocol::limited_body::LimitedBody;
 use crate::transport::protocol::methods::refuse;
-use crate::transport::protocol::reply_body::{respond, Framing, HttpAnswer};
-use crate::transport::state::inbound::{refuse_spare, Accepted};
+use crate::transport::protocol::reply_body::{Framing, HttpAnswer, respond};
+use crate::transport::state::inbound::{Accepted, refuse_spare};
 use crate::transport::state::shared::TransportShared;
 
 /// The timeout for receiving a complete call.

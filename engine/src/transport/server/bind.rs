@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::{lookup_host, TcpListener};
-use tokio::time::{sleep, Instant};
+use tokio::net::{TcpListener, lookup_host};
+use tokio::time::{Instant, sleep};
 
 use crate::address;
 use crate::error::{Error, Result};

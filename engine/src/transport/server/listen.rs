@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Server;
@@ -20,9 +20,9 @@ use crate::tasks::TaskOutcome;
 use crate::transport::connection::socket::Socket;
 use crate::transport::connection::tcp::Tcp;
 use crate::transport::state::access::Caller;
-use crate::transport::state::connection_limiter::{full, ConnectionLimiter, ConnectionSlot};
+use crate::transport::state::connection_limiter::{ConnectionLimiter, ConnectionSlot, full};
 use crate::transport::state::shared::TransportShared;
-use crate::transport::tls::reason::{handshake, Side};
+use crate::transport::tls::reason::{Side, handshake};
 use crate::transport::tls::verifier::diagnosed;
 
 /// The maximum number of concurrent streams per connection. Each unary `Call` uses one.

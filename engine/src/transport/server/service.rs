@@ -3,15 +3,15 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::StreamExt as _;
-use tonic::body::Body;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use tonic::body::Body;
 use tower::Service;
 
 use crate::cluster::Uid;
@@ -19,13 +19,13 @@ use crate::transport::peer::receive::{self, PeerMethod};
 use crate::transport::protocol::limited_body::LimitedBody;
 use crate::transport::protocol::message_stream::MessageReader;
 use crate::transport::protocol::methods::{BACKUP, CALL, CALLS, LOG, PEER, SMALL, SNAPSHOT};
-use crate::transport::protocol::reply_body::{respond, Framing, HttpAnswer};
+use crate::transport::protocol::reply_body::{Framing, HttpAnswer, respond};
 use crate::transport::rpc::calls_service::calls;
-use crate::transport::rpc::home_cluster::{NodeCluster, CLUSTER};
+use crate::transport::rpc::home_cluster::{CLUSTER, NodeCluster};
 use crate::transport::rpc::unary_service::{call, raftify_py_call};
 use crate::transport::rpc::{backup, log_stream, raftify_py};
 use crate::transport::state::access::Action;
-use crate::transport::state::inbound::{refuse_spare, Accepted, Inbound};
+use crate::transport::state::inbound::{Accepted, Inbound, refuse_spare};
 use crate::transport::state::shared::TransportShared;
 
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use super::shared::TransportShared;
 use crate::error::{Error, ErrorCode, Result};
-use crate::request::{has_prefix, MemberChange, Request};
+use crate::request::{MemberChange, Request, has_prefix};
 use crate::transport::tls::identity::Identity;
 use crate::transport::tls::roles::Role;
 

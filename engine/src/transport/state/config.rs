@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{getrlimit, Resource};
+use rustix::process::{Resource, getrlimit};
 
 use crate::budget::{Budget, Limits};
 use crate::cluster::NodeId;

@@ -1,7 +1,7 @@
 //! What the server passes to the handler of a method.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;

@@ -8,10 +8,10 @@ use std::path::Path;
 use tokio_rustls::rustls::pki_types::ServerName;
 use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::extensions::GeneralName;
-use x509_parser::objects::{oid2abbrev, oid_registry};
+use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::parse_x509_certificate;
 
-use super::certificate::{is_valid_dns_name, openssl_form, Certificate};
+use super::certificate::{Certificate, is_valid_dns_name, openssl_form};
 use super::key::der_members;
 use super::names::host_entry;
 use super::pem;

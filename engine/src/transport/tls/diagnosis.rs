@@ -4,8 +4,8 @@
 //! module picks the path that was meant, verifies it alone, and looks for the certificate on it that has the error. It
 //! runs only after a rejection, and never decides one.
 
-use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::AlertDescription;
+use tokio_rustls::rustls::pki_types::UnixTime;
 use webpki::{EndEntityCert, Error};
 use x509_parser::oid_registry::{
     OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_CRL_DISTRIBUTION_POINTS, OID_X509_EXT_EXTENDED_KEY_USAGE,
@@ -14,11 +14,11 @@ use x509_parser::oid_registry::{
 use x509_parser::time::ASN1Time;
 
 use super::certificate::{Certificate, Chain};
-use super::fault::{listed, with_note, Cure, Fault};
-use super::key_type::{oid_name, SUPPORTED_KEYS};
+use super::fault::{Cure, Fault, listed, with_note};
+use super::key_type::{SUPPORTED_KEYS, oid_name};
 use super::names::{constraint_fault, host_fault};
 use super::subject::{has_lookalike, quoted};
-use super::trust::{paths, Purpose, Trust};
+use super::trust::{Purpose, Trust, paths};
 
 /// Returns the fault of a chain whose first certificate is presented for `purpose`, if it finds one.
 pub fn diagnose(trust: &Trust, chain: &Chain<'_>, purpose: Purpose<'_>, now: UnixTime) -> Option<Fault> {

@@ -6,7 +6,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::certificate::ip_address;
-use super::roles::{resembles_role, shortened, Role, Roles, ROLE_SCHEME};
+use super::roles::{ROLE_SCHEME, Role, Roles, resembles_role, shortened};
 
 /// The owner of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use x509_parser::asn1_rs::{oid, Oid};
+use x509_parser::asn1_rs::{Oid, oid};
 use x509_parser::num_bigint::BigUint;
-use x509_parser::objects::{oid2sn, oid_registry};
+use x509_parser::objects::{oid_registry, oid2sn};
 use x509_parser::oid_registry::{
     OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_PKCS1_RSAENCRYPTION,
     OID_SIG_ED25519,
@@ -13,11 +13,10 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 /// Advice that lists the supported key types.
-pub const SUPPORTED_KEYS: &str =
-    "keys must be EC P-256 (signed with SHA-256 or SHA-384), EC P-384, Ed25519, or RSA of 2048, 3072 or 4096 bits, \
+pub const SUPPORTED_KEYS: &str = "keys must be EC P-256 (signed with SHA-256 or SHA-384), EC P-384, Ed25519, or RSA of 2048, 3072 or 4096 bits, \
      and only a CA's may have up to 8192";
 
-const SECP256K1: Oid<'static> = oid!(1.3.132 .0 .10);
+const SECP256K1: Oid<'static> = oid!(1.3.132.0.10);
 const MIN_RSA_EXPONENT: u32 = 65537;
 
 #[derive(Debug, PartialEq, Eq)]

@@ -5,14 +5,14 @@ use std::path::Path;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use rcgen::{
-    date_time_ymd, BasicConstraints, CertificateParams, CertifiedIssuer, CidrSubnet, CustomExtension, DnType, DnValue,
-    GeneralSubtree, IsCa, KeyPair, NameConstraints,
+    BasicConstraints, CertificateParams, CertifiedIssuer, CidrSubnet, CustomExtension, DnType, DnValue, GeneralSubtree,
+    IsCa, KeyPair, NameConstraints, date_time_ymd,
 };
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::AlertDescription;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 
 use super::certificate::Chain;
-use super::commands::{conversion, Content};
+use super::commands::{Content, conversion};
 use super::diagnosis::{diagnose, diagnose_alert};
 use super::key::Key;
 use super::own_chain::with_command;

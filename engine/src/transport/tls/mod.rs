@@ -45,7 +45,7 @@ use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
 use crate::sys::paths;
-use files::{check, load, server_name, Loaded};
+use files::{Loaded, check, load, server_name};
 use identity::Identity;
 use own_chain::OwnChain;
 use roles::Roles;

@@ -7,8 +7,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use webpki::{EndEntityCert, Error};
 use x509_parser::extensions::{GeneralName, GeneralSubtree};
 
-use super::certificate::{ip_address, is_valid_dns_name, openssl_form, Certificate};
-use super::fault::{listed, Cure, Fault};
+use super::certificate::{Certificate, ip_address, is_valid_dns_name, openssl_form};
+use super::fault::{Cure, Fault, listed};
 
 /// Formats a host as openssl's options do.
 pub fn host_entry(host: &ServerName<'_>) -> String {

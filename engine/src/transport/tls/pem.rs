@@ -57,8 +57,8 @@ pub fn damage(error: &Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tokio_rustls::rustls::pki_types::pem::PemObject;
     use tokio_rustls::rustls::pki_types::CertificateDer;
+    use tokio_rustls::rustls::pki_types::pem::PemObject;
 
     use super::*;
 

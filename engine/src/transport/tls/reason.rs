@@ -6,7 +6,7 @@ use std::io;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, Error};
 
-use super::fault::{with_note, words, Fault};
+use super::fault::{Fault, with_note, words};
 use super::own_chain::OwnChain;
 use super::trust::Purpose;
 
@@ -59,7 +59,9 @@ fn alerted(alert: AlertDescription, side: Side, own: &OwnChain) -> String {
         AlertDescription::CertificateExpired => {
             format!("which has expired or is not valid yet; renew {own}, or correct the clocks")
         }
-        AlertDescription::UnknownCA => format!("whose CA it does not trust; add the CA of {own} to its tls_ca, and any intermediates to the certificate's file"),
+        AlertDescription::UnknownCA => format!(
+            "whose CA it does not trust; add the CA of {own} to its tls_ca, and any intermediates to the certificate's file"
+        ),
         AlertDescription::DecryptError => format!(
             "whose signature it cannot verify; check that its tls_ca has the CA of {own}, and not another of that name"
         ),

@@ -3,7 +3,7 @@
 //! x509-parser's own formatting fails on Latin-1.
 
 use x509_parser::asn1_rs::Tag;
-use x509_parser::objects::{oid2abbrev, oid_registry};
+use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 /// The characters that are shown from each end of a long name. The common name can be at either one.

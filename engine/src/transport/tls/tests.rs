@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use rcgen::{date_time_ymd, BasicConstraints, CustomExtension, ExtendedKeyUsagePurpose, IsCa, SanType};
+use rcgen::{BasicConstraints, CustomExtension, ExtendedKeyUsagePurpose, IsCa, SanType, date_time_ymd};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{self, RootCertStore};
 
-use super::test_ca::{write, Ca, Pair};
 use super::Tls;
+use super::test_ca::{Ca, Pair, write};
 use crate::config::Config;
 use crate::error::ErrorCode;
 use crate::request::Reply;
 use crate::request::Request;
-use crate::transport::tests::{beside, header, item, run, sent, settings, Host};
+use crate::transport::tests::{Host, beside, header, item, run, sent, settings};
 use crate::transport::*;
 
 fn as_node(files: &TlsFiles) -> Option<Arc<Tls>> {

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
-use webpki::{anchor_from_trusted_cert, EndEntityCert, KeyUsage, VerifiedPath};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 use super::certificate::Certificate;
 use super::expiry::{Expiry, PathExpiry};

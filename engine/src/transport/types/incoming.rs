@@ -1,6 +1,6 @@
 //! The events that the transport reports to the driver.
 
-use tokio::sync::{oneshot, OwnedSemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::answer_slot::AnswerSlot;
 use super::answer_stream::EndOfCalls;

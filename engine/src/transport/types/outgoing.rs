@@ -8,7 +8,7 @@ use prost::Message as _;
 use prost_raft::Message as _;
 use raft::eraftpb::Message;
 
-use crate::core::types::raft_message::{field_len, open, Encoded};
+use crate::core::types::raft_message::{Encoded, field_len, open};
 use crate::entry::APART;
 use crate::wire::{Forward, Item, ItemBody};
 
@@ -117,8 +117,8 @@ impl From<ItemBody> for Outgoing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::types::raft_message::{decode_message, encode_entries};
     use crate::core::IncomingMessage;
+    use crate::core::types::raft_message::{decode_message, encode_entries};
     use crate::entry::Entry;
     use crate::wire::{ForwardedProposal, Frame};
     use proptest::prelude::*;

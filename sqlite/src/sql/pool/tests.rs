@@ -6,7 +6,7 @@ use std::thread;
 
 use proptest::prelude::*;
 
-use super::ledger::{Ledger, Step, ASSURED_BYTES, SMALL_WORK_BYTES};
+use super::ledger::{ASSURED_BYTES, Ledger, SMALL_WORK_BYTES, Step};
 use super::{Account, Kept, Meter, Owner, Pool, Reclaim};
 
 const MIB: u64 = 1 << 20;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::super::entry::{push_page, Commit, Header};
+use super::super::entry::{Commit, Header, push_page};
 use super::super::page::{LOCK_PAGE, ZEROS};
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Opening the file, damage, and the write-ahead log.
 
 use std::fs;
-use std::os::unix::fs::{symlink, PermissionsExt};
+use std::os::unix::fs::{PermissionsExt, symlink};
 
 use super::super::damage::with_suffix;
 use super::*;

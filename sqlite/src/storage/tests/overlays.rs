@@ -1,6 +1,6 @@
 //! The leader's write connection.
 
-use rusqlite::{ffi, StatementStatus};
+use rusqlite::{StatementStatus, ffi};
 
 use super::super::page::LOCK_PAGE;
 use super::*;

@@ -21,7 +21,7 @@ fn spawn(test: &str, path: &Path) -> Child {
 }
 
 /// Returns the numbers that a child prints after "reached".
-fn progress(child: &mut Child) -> impl Iterator<Item = u64> {
+fn progress(child: &mut Child) -> impl Iterator<Item = u64> + use<> {
     let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(|line| line.unwrap());
     lines.filter_map(|line| line.split_once("reached ")?.1.parse().ok())
 }

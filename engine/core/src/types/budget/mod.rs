@@ -38,7 +38,7 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::status::{Resource, ShareStatus};
 use replies::Replies;
 pub(crate) use replies::Reservation;
-pub use replies::{result_dropped, Account, Charge, ResultKind, SMALL_REPLY_BYTES};
+pub use replies::{Account, Charge, ResultKind, SMALL_REPLY_BYTES, result_dropped};
 
 /// The fixed cost of a call. It covers a small reply, and bounds the number of empty or stalled calls.
 pub const PER_CALL: usize = SMALL_REPLY_BYTES;

@@ -12,15 +12,15 @@
 //! - Query results use at most half of the budget. A query can run again, but a dropped command result is lost.
 //! - Nothing blocks on the budget. The caller of a failed charge drops the result.
 
-use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::{fits_share, lock, sum, Budget, Ledger, Limits};
+use super::{Budget, Ledger, Limits, fits_share, lock, sum};
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::status::ReplyStatus;
 
