@@ -48,8 +48,8 @@ pub fn session_tables(bytes: &[u8]) {
     if !sessions.is_empty() {
         assert_eq!(read(&sessions.encode()).unwrap(), sessions);
     }
-    for (index, place) in (AT - 2..).zip(bytes.chunks_exact(3)) {
-        let [session, sequence, first_open] = [place[0], place[1], place[2]].map(u64::from);
+    for (index, place) in (AT - 2..).zip(bytes.as_chunks::<3>().0) {
+        let [session, sequence, first_open] = place.map(u64::from);
         let _ = sessions.decide(index, 1, InSession { session, sequence, first_open, attempt: Default::default() });
         sessions.record_result(index, (session, sequence), Some(&Ok(place.to_vec())));
     }

@@ -231,12 +231,12 @@ pub(crate) const fn on(_: Bug) -> bool {
 
 /// Implements [`Bug::KeepsConflictingSuffix`].
 pub(crate) fn keep_conflicting_suffix(log: &LogCache, entries: &mut Vec<Entry>) {
-    if let (Some(first), Some(last)) = (entries.first().map(|e| e.index), entries.last().map(|e| e.index)) {
-        if first <= log.last() {
-            log.for_each(last.saturating_add(1), u64::MAX, |entry| {
-                entries.push(entry.clone());
-                true
-            });
-        }
+    if let (Some(first), Some(last)) = (entries.first().map(|e| e.index), entries.last().map(|e| e.index))
+        && first <= log.last()
+    {
+        log.for_each(last.saturating_add(1), u64::MAX, |entry| {
+            entries.push(entry.clone());
+            true
+        });
     }
 }

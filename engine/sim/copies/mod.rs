@@ -55,7 +55,7 @@ fn act(site: &mut Site) {
         }
         14 => {
             let other = pick(site, &members).unwrap();
-            site.cuts.extend(Some((member, other)).filter(|_| member != other));
+            site.cuts.extend((member != other).then_some((member, other)));
         }
         15 => site.cuts.clear(),
         16 => {

@@ -146,7 +146,7 @@ impl Machine {
     }
 
     pub fn restore(&mut self, bytes: &[u8]) {
-        let mut words = bytes.chunks_exact(8).map(decode);
+        let mut words = bytes.as_chunks::<8>().0.iter().map(|word| decode(word));
         let first = words.next().unwrap_or(0);
         let mut extension = || if first & EXTENDED == 0 { 0 } else { words.next().unwrap_or(0) };
         (self.applied, self.taint) = (first & !EXTENDED, extension());

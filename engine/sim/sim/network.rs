@@ -268,10 +268,10 @@ impl World {
     /// Sends a member's report, which can be lost or repeated much later. It delays no other message and has its own
     /// random stream, so the kept scripts do not depend on how often members report (S20, separate random streams).
     fn send_report(&mut self, from: u64, to: Place, stream: u64, last_arrival: u64, mut body: PeerMessage) {
-        if let PeerMessage::MemberReport(report) = &mut body {
-            if self.profile.older_reports.contains(&from) {
-                (report.delay, report.traffic, report.backoff, report.doubts) = (None, None, None, None);
-            }
+        if let PeerMessage::MemberReport(report) = &mut body
+            && self.profile.older_reports.contains(&from)
+        {
+            (report.delay, report.traffic, report.backoff, report.doubts) = (None, None, None, None);
         }
         let rng = self.draws.reports(from, to.0);
         let is_lost = rng.chance(self.profile.loss);

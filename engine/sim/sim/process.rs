@@ -370,10 +370,10 @@ impl World {
             self.tell(|| format!("node {id} peers: {peers:?}"));
             self.set_peers(at, peers);
         }
-        if actions.hello_changed {
-            if let Some(life) = self.life(at) {
-                life.redial_due = true;
-            }
+        if actions.hello_changed
+            && let Some(life) = self.life(at)
+        {
+            life.redial_due = true;
         }
         for peer in actions.disconnect {
             self.hang_up(at, peer);

@@ -165,6 +165,5 @@ async fn statuses_of(cluster: &Cluster, addrs: &[String], round_trip: Duration) 
         _ = first(asked) => {}
         () = expired => {}
     }
-    let statuses = std::mem::take(&mut *lock(arrived));
-    statuses
+    std::mem::take(&mut *lock(arrived))
 }

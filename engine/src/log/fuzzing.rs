@@ -86,7 +86,7 @@ fn left() -> &'static Left {
 pub fn lmdb_logs(bytes: &[u8]) {
     let Left { data, durable, state } = left();
     let mut damaged = data.clone();
-    for change in bytes.chunks_exact(4) {
+    for change in bytes.as_chunks::<4>().0 {
         let at = u32::from_le_bytes([change[0], change[1], change[2], 0]) as usize % damaged.len();
         damaged[at] ^= change[3];
     }

@@ -193,12 +193,12 @@ impl Drop for IncomingSnapshot {
 fn open_part(path: &Path, meta: &SnapshotMeta) -> Result<ChunkWriter> {
     let body = HeaderBody { index: meta.index, term: meta.term, cluster: Some(meta.cluster.clone()) };
     let failed = |e: &std::io::Error| Error::io(path, "receive the snapshot", e);
-    if let Ok(file) = private::file().read(true).write(true).open(path) {
-        if let Some((size, crc, header_len)) = arrived(&file, path, &body, meta.size) {
-            let end = chunk_offset(header_len, size / CHUNK as u64).unwrap_or(header_len);
-            file.set_len(end).map_err(|e| failed(&e))?;
-            return ChunkWriter::at(file, path.to_path_buf(), end, size, crc);
-        }
+    if let Ok(file) = private::file().read(true).write(true).open(path)
+        && let Some((size, crc, header_len)) = arrived(&file, path, &body, meta.size)
+    {
+        let end = chunk_offset(header_len, size / CHUNK as u64).unwrap_or(header_len);
+        file.set_len(end).map_err(|e| failed(&e))?;
+        return ChunkWriter::at(file, path.to_path_buf(), end, size, crc);
     }
     remove(path)?;
     let file = private::file().read(true).write(true).create_new(true).open(path).map_err(|e| failed(&e))?;

@@ -73,10 +73,9 @@ pub fn volatile_functions(db: &Db) -> Result<Vec<String>> {
     while functions.step()? {
         if let (Value::Text(name), Value::Integer(0), Value::Integer(flags)) =
             (functions.column(0)?, functions.column(1)?, functions.column(5)?)
+            && flags & i64::from(ffi::SQLITE_DETERMINISTIC) == 0
         {
-            if flags & i64::from(ffi::SQLITE_DETERMINISTIC) == 0 {
-                names.push(String::from_utf8_lossy(name).to_ascii_lowercase());
-            }
+            names.push(String::from_utf8_lossy(name).to_ascii_lowercase());
         }
     }
     Ok(names)

@@ -26,10 +26,10 @@ impl Groups {
         entry.insert(decision.map_err(Error::clone));
 
         self.oldest_first.push_back((caller, group));
-        if self.oldest_first.len() > MAX_GROUPS {
-            if let Some(oldest) = self.oldest_first.pop_front() {
-                self.decisions.remove(&oldest);
-            }
+        if self.oldest_first.len() > MAX_GROUPS
+            && let Some(oldest) = self.oldest_first.pop_front()
+        {
+            self.decisions.remove(&oldest);
         }
     }
 

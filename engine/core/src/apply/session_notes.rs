@@ -160,10 +160,10 @@ mod tests {
                     table.close(index, number_of(&entry.data));
                 }
                 Some(Context { kind: EntryKind::CommandInSession, .. }) => {
-                    if let Some(place) = in_session(entry) {
-                        if table.decide(index, entry.term, place) == SessionVerdict::Apply {
-                            table.record_result(index, (place.session, place.sequence), None);
-                        }
+                    if let Some(place) = in_session(entry)
+                        && table.decide(index, entry.term, place) == SessionVerdict::Apply
+                    {
+                        table.record_result(index, (place.session, place.sequence), None);
                     }
                 }
                 _ => {}

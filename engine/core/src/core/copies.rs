@@ -225,7 +225,7 @@ impl Core {
             has_peer_departed: hello.left_behind.get(&id).is_some_and(|left| left == addr)
                 || may_have_departed(&self.local.cluster, hello),
         };
-        match Some(refusal.check()).filter(|_| self.local.is_of_our_cluster(hello)) {
+        match self.local.is_of_our_cluster(hello).then_some(refusal.check()) {
             Some(Standing::Copy) => self.stop_for_good(is_a_copy(id, original_addr)),
             Some(Standing::OldDirectory) => self.stop_for_good(is_an_old_directory(id, addr, original_addr)),
             Some(Standing::Split) => drop(self.part_from(hello.node_id, true)),

@@ -154,10 +154,11 @@ impl Core {
                 if matches!(context.kind, EntryKind::SetVersion | EntryKind::Founding) {
                     self.program.note_named_version(&self.local, &self.peers, &mut self.out, entry);
                 }
-                if context.kind == EntryKind::Founding && self.local.cluster.incarnation.is_empty() {
-                    if let Some(heard) = bootstrap::founding_of(entry) {
-                        self.peers.note_founding(entry.index, heard);
-                    }
+                if context.kind == EntryKind::Founding
+                    && self.local.cluster.incarnation.is_empty()
+                    && let Some(heard) = bootstrap::founding_of(entry)
+                {
+                    self.peers.note_founding(entry.index, heard);
                 }
             }
         }

@@ -32,10 +32,10 @@ impl Core {
 
     /// Handles a peer's encoded [`SliceDigest`].
     pub fn receive_slice_digest(&mut self, from: NodeId, bytes: &[u8]) {
-        if self.hears(from) {
-            if let Some(digest) = SliceDigest::from_peer(bytes) {
-                self.collect_digest(from, digest);
-            }
+        if self.hears(from)
+            && let Some(digest) = SliceDigest::from_peer(bytes)
+        {
+            self.collect_digest(from, digest);
         }
     }
 

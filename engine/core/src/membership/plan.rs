@@ -121,20 +121,20 @@ impl Plan<'_> {
     fn add(&mut self, step: &Step) -> Result<()> {
         // A join from the address of a present member replaces that member in the same step (S12,
         // ids are never reused).
-        if let Some(old) = self.cluster.member_at(&step.addr) {
-            if !self.change.steps.iter().any(|other| other.id == old.id) {
-                // In a manual change, that would be an unrequested removal.
-                if step.directory.is_empty() {
-                    return refuse(format!(
-                        "{addr} is the address of member {old}; use another address, or replace that member: \
+        if let Some(old) = self.cluster.member_at(&step.addr)
+            && !self.change.steps.iter().any(|other| other.id == old.id)
+        {
+            // In a manual change, that would be an unrequested removal.
+            if step.directory.is_empty() {
+                return refuse(format!(
+                    "{addr} is the address of member {old}; use another address, or replace that member: \
                          raftify_cli member replace ADDR {old} {id} {addr}",
-                        addr = step.addr,
-                        old = old.id,
-                        id = step.id
-                    ));
-                }
-                self.put(old.id, ConfChangeType::RemoveNode);
+                    addr = step.addr,
+                    old = old.id,
+                    id = step.id
+                ));
             }
+            self.put(old.id, ConfChangeType::RemoveNode);
         }
         let (addr, directory) = (step.addr.clone(), step.directory.clone());
         self.records.push(Member { id: step.id, addr, directory, promote: step.kind() == StepKind::AddVoter });

@@ -59,7 +59,7 @@ impl Departure {
 
         let former_own = stored.get(&id);
         let mut left_behind = stored.clone();
-        let mut probe = Some(recorded_own).filter(|_| has_moved && recorded.len() > 1);
+        let mut probe = (has_moved && recorded.len() > 1).then_some(recorded_own);
         if former_own.is_some_and(|former| former == addr) {
             // The node is back where it came from.
             left_behind.clear();

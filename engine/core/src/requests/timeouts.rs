@@ -43,10 +43,10 @@ fn why_no_leader(local: &Local, consensus: &Consensus, peers: &PeerTable) -> Str
 
 /// Explains to the caller why a request missed its deadline.
 fn why_late(pending: &Pending, committed: Committed) -> &'static str {
-    if let Operation::Admin(command) = pending.operation {
-        if let Some(why) = command.why_late(committed) {
-            return why;
-        }
+    if let Operation::Admin(command) = pending.operation
+        && let Some(why) = command.why_late(committed)
+    {
+        return why;
     }
     match (&pending.operation, committed) {
         _ if pending.state == RequestState::Withheld => UNCONFIRMED,

@@ -248,10 +248,10 @@ impl ResultDigest {
             self.ends.range(from.saturating_add(1)..).map(|(index, sum)| DigestPoint { index: *index, sum: *sum });
         let newest = self.comparable();
         let mut marks: Vec<DigestPoint> = ends.take_while(|end| end.index <= newest).take(limit).collect();
-        if let Some(sum) = self.sum_at(newest).filter(|_| newest > from && marks.len() < limit) {
-            if marks.last().is_none_or(|mark| mark.index < newest) {
-                marks.push(DigestPoint { index: newest, sum });
-            }
+        if let Some(sum) = self.sum_at(newest).filter(|_| newest > from && marks.len() < limit)
+            && marks.last().is_none_or(|mark| mark.index < newest)
+        {
+            marks.push(DigestPoint { index: newest, sum });
         }
         marks
     }

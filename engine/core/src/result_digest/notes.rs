@@ -27,7 +27,7 @@ impl DigestNotes {
     /// Reads notes. Those that cannot be read count as empty, which is also right for a machine
     /// that has applied nothing.
     pub fn decode(bytes: &[u8]) -> Self {
-        let mut words = bytes.chunks_exact(8).filter_map(|word| Some(u64::from_le_bytes(word.try_into().ok()?)));
+        let mut words = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let (Some(known_from), Some(applied)) = (words.next(), words.next()) else { return DigestNotes::default() };
         let mut events = Vec::new();
         while let (Some(index), Some(sum)) = (words.next(), words.next()) {

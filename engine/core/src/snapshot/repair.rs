@@ -131,7 +131,7 @@ impl Snapshots {
         if !keeps_state(local, pipeline, repair) {
             // The commands after an earlier repair need that repair's state, which this node may still lack.
             let first = first_missed_repair(local, consensus, pipeline).unwrap_or(repair);
-            return Some(first.index.saturating_sub(1)).filter(|_| !known_bugs::on(Bug::AppliesPastRepair));
+            return (!known_bugs::on(Bug::AppliesPastRepair)).then_some(first.index.saturating_sub(1));
         }
         // After a restart, the members are known only from a later index on (S13, members at their index).
         let members_known = local.cluster_history.front().map_or(0, |(index, _)| *index);

@@ -72,7 +72,7 @@ impl Context {
             return None;
         }
         let kind = EntryKind::from_number(u32::from(*head.get(1)?))?;
-        let mut words = numbers.chunks_exact(8).map(|w| w.try_into().map(u64::from_le_bytes).unwrap_or(0));
+        let mut words = numbers.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         Some(Context {
             kind,
             time_us: words.next()?,
@@ -118,7 +118,7 @@ pub fn in_session(entry: &Entry) -> Option<InSession> {
 
 /// Like [`in_session`], but for the context of an entry.
 pub(crate) fn place_in_session(context: &[u8]) -> Option<InSession> {
-    let mut words = context.get(LENGTH..)?.chunks_exact(8).map(|w| w.try_into().map(u64::from_le_bytes).unwrap_or(0));
+    let mut words = context.get(LENGTH..)?.as_chunks().0.iter().copied().map(u64::from_le_bytes);
     Some(InSession {
         session: words.next()?,
         sequence: words.next()?,

@@ -225,10 +225,10 @@ impl<'a> Walker<'a> {
                 if numbers && n > 0 && low.is_none_or(|key| key.len() != WORD) {
                     return Err(damaged("a key is not a number"));
                 }
-                if let (Some(high), Some(from)) = (high, from) {
-                    if !less(from, high) {
-                        continue;
-                    }
+                if let (Some(high), Some(from)) = (high, from)
+                    && !less(from, high)
+                {
+                    continue;
                 }
                 if self.descend(tree, child, level + 1, KeyRange { low, high }, from, visit)?.is_break() {
                     return Ok(ControlFlow::Break(()));

@@ -97,11 +97,12 @@ impl Outages {
                 }
                 self.events.push(Event::MemberUnreachable { node_id: *id, addr: peer.addr.clone(), reason });
             }
-            if away >= START && !link.has_logged_error {
-                if let Some(failure) = connection_failure(*id, peer) {
-                    link.has_logged_error = true;
-                    said.push((Level::Warning, format!("{failure}; {CONNECTION_ADVICE}")));
-                }
+            if away >= START
+                && !link.has_logged_error
+                && let Some(failure) = connection_failure(*id, peer)
+            {
+                link.has_logged_error = true;
+                said.push((Level::Warning, format!("{failure}; {CONNECTION_ADVICE}")));
             }
             // Only the leader logs this: other nodes would repeat it, and the remedy needs a leader.
             if status.role == Role::Leader && status.voters.contains(id) && away >= link.long {

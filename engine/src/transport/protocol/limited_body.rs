@@ -65,10 +65,10 @@ impl LimitedBody {
 
     /// Checks the next bytes against the rule.
     fn admit(&mut self, data: &[u8]) -> Result<(), Status> {
-        if let Rule::Greeting(open) = &self.rule {
-            if open.load(Ordering::Relaxed) {
-                return Ok(());
-            }
+        if let Rule::Greeting(open) = &self.rule
+            && open.load(Ordering::Relaxed)
+        {
+            return Ok(());
         }
         self.seen = self.seen.saturating_add(data.len());
         if self.announced.is_none() {

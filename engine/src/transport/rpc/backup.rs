@@ -238,10 +238,10 @@ async fn newest(gate: &Gate, index: u64, limit: Timeout) -> Result<(Arc<dyn Snap
     for _ in 0..TRIES {
         let Reply::Snapshot(info) = gate.ask(Request::Snapshot, limit).await? else { return Err(unexpected_reply()) };
         let (intake, path) = (Arc::clone(&gate.shared.intake), PathBuf::from(&info.path));
-        if info.index >= index {
-            if let Some(source) = blocking(move || intake.own(&path)).await? {
-                return Ok((source, info.index));
-            }
+        if info.index >= index
+            && let Some(source) = blocking(move || intake.own(&path)).await?
+        {
+            return Ok((source, info.index));
         }
         // A newer snapshot has already replaced it.
     }

@@ -42,7 +42,7 @@ fn full_text(name: &X509Name<'_>) -> String {
 pub fn value_of(attribute: &AttributeTypeAndValue<'_>) -> String {
     let bytes = attribute.attr_value().data;
     if attribute.attr_value().tag() == Tag::BmpString {
-        let units = bytes.chunks_exact(2).filter_map(|pair| pair.try_into().ok()).map(u16::from_be_bytes);
+        let units = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes);
         return String::from_utf16_lossy(&units.collect::<Vec<_>>());
     }
     match std::str::from_utf8(bytes) {
