@@ -1,16 +1,16 @@
 # From the repository root:
 #   docker build -f deploy/Dockerfile -t localhost/raftify:local .
 #   docker build -f deploy/Dockerfile -t localhost/raftify:django --target django .
-FROM rust:1.95.0-slim-bookworm AS rust
+FROM rust:1.100.1-slim-bookworm AS rust
 
-FROM python:3.13.7-bookworm AS wheel
+FROM python:3.15.1-bookworm AS wheel
 COPY --from=rust /usr/local/cargo /usr/local/cargo
 COPY --from=rust /usr/local/rustup /usr/local/rustup
 ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH
 COPY . /src
 RUN pip wheel --no-deps --wheel-dir /wheels /src
 
-FROM python:3.13.7-slim-bookworm AS node
+FROM python:3.15.1-slim-bookworm AS node
 COPY deploy/requirements.txt /tmp/install/
 COPY --from=wheel /wheels /tmp/install/
 RUN pip install --no-cache-dir --only-binary :all: -r /tmp/install/requirements.txt \

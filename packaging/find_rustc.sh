@@ -7,7 +7,7 @@
 set -eu
 
 target=$1
-conda_version=${CONDA_RUST:-1.96}
+conda_version=${CONDA_RUST:-1.100}
 conda_prefix=${CARGO_TARGET_DIR:-$(cd "$(dirname "$0")/.." && pwd)/target}/rust-$conda_version-$target
 
 has_target() {

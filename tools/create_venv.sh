@@ -11,7 +11,7 @@ fail() {
 }
 
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 10))' ||
-    fail "Python 3.10 or newer is needed; name one: make setup PYTHON=python3.12"
+    fail "Python 3.10 or newer is needed; name one: make setup PYTHON=python3.15"
 command -v cargo >/dev/null || fail "Rust is needed: install it from https://rustup.rs"
 command -v cc >/dev/null || fail "a C compiler is needed: apt-get install build-essential"
 

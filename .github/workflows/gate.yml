@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 120
     # .ci/run installs Debian's packages, and some tests mount small file systems.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     env:
       # The checkout belongs to the runner's user, and the container runs as root.

@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
       TAG: ${{ inputs.tag || github.ref_name }}
     steps:
       - uses: actions/checkout@v6
@@ -29,7 +29,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
       # Without this linker, the archives for ARM would have no static library.
       - run: sudo apt-get update && sudo apt-get install --yes binutils-aarch64-linux-gnu
@@ -65,7 +65,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - uses: actions/download-artifact@v8
         with:
           name: packages
@@ -75,7 +75,7 @@ jobs:
       # The job cannot have this container, because actions do not run in Alpine on ARM.
       - if: ${{ startsWith(matrix.platform, 'musllinux') }}
         run: >-
-          docker run --rm --volume "$PWD:/src:ro" --workdir /src python:3.13-alpine
+          docker run --rm --volume "$PWD:/src:ro" --workdir /src python:3.15-alpine
           packaging/check_wheel.sh dist/*-${{ matrix.platform }}.whl
 
   # Only this job can get a token from PyPI, and it runs none of the project's code.

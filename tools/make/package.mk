@@ -29,7 +29,7 @@ symbols: $(WHEEL) ## step: check that the library contains none of the code in C
 #   lowest   the oldest supported Python, with the lowest dependency versions that pyproject.toml allows
 
 OLDEST_PYTHON := 3.10
-NEWEST_PYTHON := 3.14
+NEWEST_PYTHON := 3.15
 ENVS ?= $(VENV)/envs
 OPTIMISED := $(ENVS)/default/.installed
 OPTIMISED_BIN := $(abspath $(ENVS))/default/bin
@@ -103,7 +103,7 @@ sdist: $(TOOLS) ## package: build the source distribution in dist/release
 	@$(BIN)/uv build --sdist --out-dir dist/release --python $(VENV) --no-build-isolation --config-setting=--global-option=--quiet
 
 # Only releases are pinned. A rust-toolchain.toml would make rustup download this version for every build.
-RELEASE_RUST := 1.95.0
+RELEASE_RUST := 1.100.1
 
 # The other tests of these packages need an emulator and musl's loader.
 release: export CONDA_RUST := $(RELEASE_RUST)

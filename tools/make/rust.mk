@@ -10,7 +10,7 @@ rust-fmt: $(TOOLS) ## step: check the formatting of the Rust code
 	@$(call if_installed,fmt,rustfmt) cargo fmt --all --check
 
 # Clippy versions differ in their warnings, so warnings are errors only with this version.
-CLIPPY := 1.95.0
+CLIPPY := 1.100.1
 DENY := $(if $(findstring $(CLIPPY),$(shell rustc --version 2>/dev/null)),-D warnings)
 
 rust-lint: $(TOOLS) ## step: run clippy with warnings as errors

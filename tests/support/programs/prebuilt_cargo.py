@@ -10,7 +10,7 @@ PACKAGE = "raftify-capi"
 
 match sys.argv[1:]:
     case ["-V" | "-Vv"]:
-        print(f"rustc 1.95.0 (stand-in)\nhost: {platform.machine()}-unknown-linux-gnu")
+        print(f"rustc 1.100.1 (stand-in)\nhost: {platform.machine()}-unknown-linux-gnu")
     case ["--print", "cfg", *_]:
         print('target_os="linux"\ntarget_env="gnu"')
     case ["metadata", "--manifest-path", manifest, *_]:
