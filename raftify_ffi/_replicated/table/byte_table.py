@@ -17,7 +17,6 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, pairwise, repeat
-from os.path import commonprefix
 from typing import Any, Final, Protocol
 
 from ..._capacity.ledger import Account
@@ -372,7 +371,9 @@ def _key_of(entry: bytes) -> bytes:
 
 
 def _bound_between(below: bytes, above: bytes) -> bytes:
-    return above[: len(commonprefix([below, above])) + 1]  # noqa: RUF071  (these are not paths)
+    """Returns the shortest prefix of `above` that is greater than `below`."""
+    shared = next((at for at, (low, high) in enumerate(zip(below, above)) if low != high), len(below))
+    return above[: shared + 1]
 
 
 def _large_size(large: list[dict[bytes, bytes]]) -> int:
