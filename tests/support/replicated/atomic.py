@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import random
 from collections import UserDict
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
 from dataclasses import dataclass, field
 from typing import Annotated, Any, NamedTuple
 
@@ -270,6 +270,10 @@ class SortedDict(UserDict[int, Any]):
 
     def __iter__(self) -> Iterator[int]:
         return iter(sorted(self.data))
+
+    def popitem(self) -> tuple[int, Any]:
+        """Removes the first key. Since Python 3.15, `UserDict` removes the one that was inserted last."""
+        return MutableMapping.popitem(self)
 
     def scan(self, start: int = 0, stop: int = 1000, reverse: bool = False) -> Iterator[tuple[int, Any]]:
         while keys := [key for key in self if start <= key < stop]:
