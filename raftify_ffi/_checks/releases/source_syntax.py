@@ -155,6 +155,8 @@ class _Digester:
                 tokens.append(kind.__name__)
                 for field in node._fields:
                     value = getattr(node, field, None)
+                    if field == "is_lazy" and not value:  # Python 3.15 has 0 for an ordinary import
+                        continue
                     # The fields that a newer Python adds are empty for older syntax.
                     if value is not None and value != [] and field not in _IGNORED_FIELDS:
                         tokens.append(field)

@@ -92,6 +92,28 @@ def test_the_hash_is_the_same_on_every_python_version(fingerprint: Callable[[str
     assert bodies["Shop.buy"].source == "4be1ca09c01a"
 
 
+WITH_IMPORT = SOURCE.replace("        total =", "        import math\n        total =")
+#: The hashes that release 0.8.0 computes for it.
+ON_PYTHON_3_14 = Body("cd741e66317a", "", by_version=((0, "18eed127de6b"),))
+ON_PYTHON_3_15 = Body("7e491b92aec2", "", by_version=((0, "53d5f36279a4"),))
+
+
+@pytest.mark.parametrize("fingerprint", ["source"], indirect=True)
+def test_a_command_with_an_import_agrees_across_python_3_15(fingerprint: Callable[[str], Fingerprint]) -> None:
+    mine, changed = fingerprint(WITH_IMPORT), fingerprint(WITH_IMPORT.replace("import math", "import cmath"))
+    own = ON_PYTHON_3_15 if sys.version_info >= (3, 15) else ON_PYTHON_3_14
+    body = mine.classes[0][2]["Shop.buy"]
+    assert (body.source, body.by_version) == (own.source, own.by_version)
+
+    on_3_15_now = msgspec.structs.replace(ON_PYTHON_3_15, before_python_3_15=ON_PYTHON_3_14)
+    for theirs in (own, ON_PYTHON_3_14, on_3_15_now):
+        stored = msgspec.json.encode(Fingerprint("another Python", [(1, 1, {"Shop.buy": theirs})]))
+        other = msgspec.json.decode(stored, type=Fingerprint)
+        assert unmarked(mine, other) == unmarked(other, mine) == []
+        assert unmarked(changed, other) == unmarked(other, changed) == ["Shop.buy"]
+        assert not body.without_precise_hashes().differs(theirs, 1, is_same_python=False)
+
+
 QUIRKS = """
 import enum
 from raftify_ffi import Replicated, command

@@ -34,6 +34,8 @@ class Application:
         self.root = interface.cls
         #: The files of the application's modules that the analysis has looked at, by module name.
         self.reached_files: dict[str, str] = {}
+        #: Python 3.15 gives each import statement a field `is_lazy`. Whether a walk has met one, and whether to omit it.
+        self.has_lazy_fields = self.omits_lazy_fields = False
         self.oldest = versions[0].version
         #: The root class and its parts' classes, each with its name in the log.
         self.owners = {interface.cls: interface.name} | {one.cls: one.kind for one in interface.parts.values()}

@@ -43,6 +43,9 @@ class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     activation: int = 0
     #: The version that added the command, or its part.
     since: int = 0
+    #: The hashes that older Pythons compute, if they differ because the command reaches an import statement. The other
+    #: fields must stay as releases up to 0.8.0 compute them on Python 3.15.
+    before_python_3_15: Body | None = None
 
     @property
     def is_unknown(self) -> bool:
@@ -54,6 +57,10 @@ class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
         return any(text.startswith(BYTECODE_PREFIX) for _, text in self.by_version)
 
     def differs(self, other: Body, version: int, *, is_same_python: bool) -> bool:
+        mine, theirs = self.before_python_3_15 or self, other.before_python_3_15 or other
+        return self._differs(other, version, is_same_python) and mine._differs(theirs, version, is_same_python)
+
+    def _differs(self, other: Body, version: int, is_same_python: bool) -> bool:
         mine, theirs = (next((text for since, text in one.by_version if since <= version), "") for one in (self, other))
         of_bytecode = [text.startswith(BYTECODE_PREFIX) for text in (mine, theirs)]
         if mine and theirs and (not any(of_bytecode) or (all(of_bytecode) and is_same_python)):
@@ -61,6 +68,10 @@ class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
         if self.source and other.source:
             return not self.has_same_source(other)
         return is_same_python and self.bytecode != other.bytecode
+
+    def without_precise_hashes(self) -> Body:
+        older = self.before_python_3_15
+        return replace(self, by_version=(), before_python_3_15=older and older.without_precise_hashes())
 
     def has_same_source(self, other: Body) -> bool:
         if self.variants and other.variants:
@@ -81,7 +92,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def id(self) -> str:
-        """Identifies the release. With source, it is the same on every Python."""
+        """Identifies the release. With source, it is the same on every Python, unless a command has an import."""
         return self.release or short_hash(
             [
                 repr((oldest, newest, name, one.changed, one.by_version or one.variants or one.source or one.bytecode))
@@ -151,7 +162,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         if len(msgspec.json.encode(self)) <= max_bytes:
             return self
         classes = [
-            (oldest, newest, {name: replace(one, by_version=()) for name, one in bodies.items()})
+            (oldest, newest, {name: one.without_precise_hashes() for name, one in bodies.items()})
             for oldest, newest, bodies in self.classes
         ]
         fingerprint = replace(self, classes=classes)

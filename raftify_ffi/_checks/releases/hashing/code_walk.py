@@ -237,6 +237,10 @@ class Walk:
         if not isinstance(node, ast.AST):
             return hex(node) if type(node) is int else ascii(node)
         fields = ((name, getattr(node, name, None)) for name in sorted(node._fields) if name not in _IGNORED_FIELDS)
+        if "is_lazy" in node._fields:
+            self._application.has_lazy_fields = True
+            if self._application.omits_lazy_fields:
+                fields = (one for one in fields if one[0] != "is_lazy")
         texts = (f"{name}={self._tree(value, scope)}" for name, value in fields if value not in (None, []))
         return f"{type(node).__name__}({','.join(texts)})"
 

@@ -57,11 +57,21 @@ def fingerprint_of(
     for cls in dict.fromkeys(one.cls for one in interfaces.values()):
         versions = [version for version, one in interfaces.items() if one.cls is cls]
         application = Application([interfaces[version] for version in sorted(versions)])
-        if bodies := _Hasher(application, failures).bodies():
+        if bodies := _bodies_of(application, failures):
             classes.append((min(versions), max(versions), bodies))
         if reached_files is not None:
             reached_files.update(application.reached_files)
     return Fingerprint(_PYTHON, classes, Fingerprint(_PYTHON, classes).id)
+
+
+def _bodies_of(application: Application, failures: dict[str, Exception]) -> dict[str, Body]:
+    bodies = _Hasher(application, failures).bodies()
+    if application.has_lazy_fields:
+        application.omits_lazy_fields = True
+        for name, older in _Hasher(application, failures).bodies().items():
+            if older != bodies[name]:
+                bodies[name] = replace(bodies[name], before_python_3_15=older)
+    return bodies
 
 
 class _Hasher:
