@@ -46,7 +46,7 @@ def test_a_worker_drains_a_backlog_that_has_reached_the_quota(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("pool", ["prefork", pytest.param("solo", marks=pytest.mark.deep)])
-@pytest.mark.prints_traceback("has reached its quota", "TypeError: 'str' object")
+@pytest.mark.prints_traceback("has reached its quota", "time.sleep(seconds)")
 def test_a_worker_starts_and_acknowledges_once_the_headroom_is_spent(pool: str, tmp_path: Path) -> None:
     with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         app.send_task("run", ["expired"], expires=0.001)
