@@ -49,6 +49,8 @@ class ModuleDigests(msgspec.Struct, frozen=True, omit_defaults=True):
     imports: tuple[str, ...] = ()
     #: The names in its `__all__`.
     exports: tuple[str, ...] = ()
+    #: As in `SourceDigests`.
+    legacy: ModuleDigests | None = None
 
 
 class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -69,8 +71,15 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
     #: False if a short form omits some.
     has_all_modules: bool = False
     unknown_reason: str = ""
+    #: On Python 3.15, releases up to 0.8.0 digest the field `is_lazy` of every import, and nodes keep those digests until
+    #: a file changes. There, this has the first three fields as those releases compute them.
+    legacy: SourceDigests | None = None
 
     def change_from(self, old: SourceDigests) -> SourceChange:
+        change = self._change_from(old)
+        return (self.legacy or self)._change_from(old.legacy or old) if change is SourceChange.EDITED else change
+
+    def _change_from(self, old: SourceDigests) -> SourceChange:
         if not self.id or not old.id:
             return SourceChange.UNKNOWN
         if self.id == old.id:

@@ -17,6 +17,8 @@ from types import ModuleType
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
+from msgspec.structs import replace
+
 from ..._replicated.definition.interface import Interface
 from ..._util.imported_files import checksum_of, globals_of, may_be_replaced, packages_of, read_file
 from ..._util.module_origins import is_application
@@ -89,6 +91,14 @@ class _Reader:
     def read(self, reached: _Files) -> SourceDigests:
         roots = [_location_of_class(cls) for cls in self._classes]
         modules = self._read_modules(roots + [_location_of_file(*one) for one in reached])
+        digests = self._combined(roots, modules)
+        if not any(module.legacy for module in modules.values()):
+            return digests
+
+        legacy = self._combined(roots, {key: module.legacy or module for key, module in modules.items()})
+        return replace(digests, legacy=SourceDigests(legacy.id, legacy.without_queries, legacy.queries))
+
+    def _combined(self, roots: list[_Location], modules: dict[str, ModuleDigests]) -> SourceDigests:
         with_classes = {OWN_MODULE, *(root.name for root in roots)}
         overrides = self._overrides()
 

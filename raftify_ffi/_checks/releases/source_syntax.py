@@ -14,6 +14,8 @@ import warnings
 from collections.abc import Iterable
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from ..._util.imported_files import checksum_of
 from .source_digests import IMPORTS, ModuleDigests
 
@@ -39,13 +41,25 @@ def digest_module(data: bytes) -> ModuleDigests:
     except (SyntaxError, ValueError):  # an extension module, or one for another Python
         return ModuleDigests(checksum, checksum=checksum, without_query_imports=checksum)
 
-    digester = _Digester()
+    known_tokens: dict[ast.stmt, list[str]] = {}
+    digester = _Digester(known_tokens, is_legacy=False)
     digester.add_block(tree.body, "")
-    return digester.result(checksum)
+    digests = digester.result(checksum)
+    if "is_lazy" not in ast.Import._fields or not digests.imports:
+        return digests
+
+    digester = _Digester(known_tokens, is_legacy=True)
+    digester.add_block(tree.body, "")
+    legacy = digester.result("")
+    of_queries = {name: digest for name, digest in (legacy.statements or {}).items() if name in legacy.queries}
+    return replace(digests, legacy=replace(legacy, statements=of_queries, imports=(), exports=()))
 
 
 class _Digester:
-    def __init__(self) -> None:
+    def __init__(self, known_tokens: dict[ast.stmt, list[str]], *, is_legacy: bool) -> None:
+        #: Those of the statements without an import, which are the same in `ModuleDigests.legacy`.
+        self._known_tokens = known_tokens
+        self._is_legacy = is_legacy
         self._in_order: list[str] = []
         self._by_name: dict[str, list[str]] = {}
         self._queries: list[str] = []
@@ -109,7 +123,12 @@ class _Digester:
             self._in_order.append(f"end of {field}")
 
     def _add(self, name: str, tree: Any) -> str:
-        tokens = self._tokens(tree)
+        is_statement = isinstance(tree, ast.stmt)
+        tokens = self._known_tokens.get(tree) if is_statement else None
+        if tokens is None:
+            tokens = self._tokens(tree)
+            if is_statement and "Import" not in tokens and "ImportFrom" not in tokens:
+                self._known_tokens[tree] = tokens
         if name not in self._queries:
             self._tokens_outside_queries.update(tokens)
 
@@ -155,7 +174,9 @@ class _Digester:
                 tokens.append(kind.__name__)
                 for field in node._fields:
                     value = getattr(node, field, None)
-                    if field == "is_lazy" and not value:  # Python 3.15 has 0 for an ordinary import
+                    if field == "is_lazy" and not (
+                        value or self._is_legacy
+                    ):  # Python 3.15 has 0 for an ordinary import
                         continue
                     # The fields that a newer Python adds are empty for older syntax.
                     if value is not None and value != [] and field not in _IGNORED_FIELDS:

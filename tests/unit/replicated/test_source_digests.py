@@ -322,3 +322,16 @@ def test_a_module_without_source_is_unknown(tmp_path: Path) -> None:
     py_compile.compile(str(file), f"{file}c")
     file.unlink()
     assert_unknown(digests(tmp_path), "`outlet.rules` has no source file")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="older Pythons have no lazy imports")
+def test_digests_that_release_0_8_0_stored_on_python_3_15_show_no_edit(old: SourceDigests, tmp_path: Path) -> None:
+    stored = SourceDigests("d35d435699c2", "5e03a88c12bf", ("51807e33", "9e32fd9f", "a1976204"))
+    with_query = digests(write(tmp_path / "query", {"#method": QUERY}))
+    edited = digests(write(tmp_path / "edited", {"19": "21"}))
+
+    assert stored.id != old.id
+    assert old.change_from(stored) is stored.change_from(old.within(4096)) is SourceChange.SAME
+    assert with_query.change_from(stored) is SourceChange.QUERIES_ADDED
+    assert stored.change_from(with_query) is SourceChange.QUERIES_REMOVED
+    assert edited.change_from(stored) is stored.change_from(edited) is SourceChange.EDITED
