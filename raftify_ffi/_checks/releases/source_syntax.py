@@ -57,7 +57,7 @@ def digest_module(data: bytes) -> ModuleDigests:
 
 class _Digester:
     def __init__(self, known_tokens: dict[ast.stmt, list[str]], *, is_legacy: bool) -> None:
-        #: Those of the statements without an import, which are the same in `ModuleDigests.legacy`.
+        #: The tokens of each statement without an import. `ModuleDigests.legacy` reuses them.
         self._known_tokens = known_tokens
         self._is_legacy = is_legacy
         self._in_order: list[str] = []
