@@ -142,7 +142,7 @@ class Announcement(msgspec.Struct):
         code = replace(self.release.code, accepted=accept_code)
         code = code.within(MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES)
 
-        room = MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES - len(msgspec.json.encode(code))
+        room = MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES - code.announced_bytes
         step = self.release.step
         step_bytes = len(msgspec.json.encode({"step": step}))
         if step_bytes <= room:
@@ -152,8 +152,7 @@ class Announcement(msgspec.Struct):
 
         source = self.release.source.within(min(room, _MAX_ANNOUNCED_SOURCE_BYTES))
         details = _Details(self.release.id, self.start, source, self.release.stable_code, step)
-        announced = _Announced(code.python, code.classes, code.release, code.accepted, details)
-        return msgspec.json.encode(announced).decode()
+        return msgspec.json.encode([*code.to_array(), details]).decode()
 
     @classmethod
     def decode(cls, text: str) -> Announcement | None:

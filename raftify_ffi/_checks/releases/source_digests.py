@@ -50,7 +50,7 @@ class ModuleDigests(msgspec.Struct, frozen=True, omit_defaults=True):
     #: The names in its `__all__`.
     exports: tuple[str, ...] = ()
     #: As in `SourceDigests`.
-    legacy: ModuleDigests | None = None
+    before_python_3_15: ModuleDigests | None = None
 
 
 class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -71,13 +71,27 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
     #: False if a short form omits some.
     has_all_modules: bool = False
     unknown_reason: str = ""
-    #: On Python 3.15, releases up to 0.8.0 digest the field `is_lazy` of every import, and nodes keep those digests until
-    #: a file changes. There, this has the first three fields as those releases compute them.
-    legacy: SourceDigests | None = None
+    #: The first three fields as older Pythons compute them, if they differ. All other fields must stay as releases up to
+    #: 0.8.0 compute them on Python 3.15, because nodes store and compare the ids.
+    before_python_3_15: SourceDigests | None = None
 
     def change_from(self, old: SourceDigests) -> SourceChange:
         change = self._change_from(old)
-        return (self.legacy or self)._change_from(old.legacy or old) if change is SourceChange.EDITED else change
+        if change is not SourceChange.EDITED:
+            return change
+        return self.on_older_python()._change_from(old.on_older_python())
+
+    def on_older_python(self) -> SourceDigests:
+        """Returns the digests that Python 3.14 computes for this source, as far as they are known."""
+        older = self.before_python_3_15 or self
+        return replace(
+            self,
+            id=older.id,
+            without_queries=older.without_queries,
+            queries=older.queries,
+            modules=modules_on_older_python(self.modules),
+            before_python_3_15=None,
+        )
 
     def _change_from(self, old: SourceDigests) -> SourceChange:
         if not self.id or not old.id:
@@ -97,7 +111,11 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
         """Describes each edit, beginning with those in the class's module."""
         if self.change_from(old) in (SourceChange.SAME, SourceChange.UNKNOWN):
             return []
-        return list(self._edits_from(old)) or ["the source was edited"]
+
+        edits = list(self._edits_from(old))
+        on_older_python = list(self.on_older_python()._edits_from(old.on_older_python()))
+        # Comparing the digests of two Pythons adds an edit for every import.
+        return min(edits, on_older_python, key=len) or ["the source was edited"]
 
     def _edits_from(self, old: SourceDigests) -> Iterator[str]:
         if self.class_name and old.class_name and self.class_name != old.class_name:
@@ -138,6 +156,10 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
                 room -= needed
                 modules[name] = detailed
         return replace(short, modules=modules)
+
+
+def modules_on_older_python(modules: dict[str, ModuleDigests]) -> dict[str, ModuleDigests]:
+    return {key: module.before_python_3_15 or module for key, module in modules.items()}
 
 
 def listed_edits(edits: Sequence[str]) -> str:

@@ -23,7 +23,7 @@ from ..._replicated.definition.interface import Interface
 from ..._util.imported_files import checksum_of, globals_of, may_be_replaced, packages_of, read_file
 from ..._util.module_origins import is_application
 from ..._util.package_files import IS_FROZEN
-from .source_digests import OWN_MODULE, ModuleDigests, SourceDigests
+from .source_digests import OWN_MODULE, ModuleDigests, SourceDigests, modules_on_older_python
 from .source_syntax import digest_module, digest_of
 
 _MAIN_MODULES: Final = ("__main__", "__mp_main__")
@@ -92,11 +92,10 @@ class _Reader:
         roots = [_location_of_class(cls) for cls in self._classes]
         modules = self._read_modules(roots + [_location_of_file(*one) for one in reached])
         digests = self._combined(roots, modules)
-        if not any(module.legacy for module in modules.values()):
+        older = self._combined(roots, modules_on_older_python(modules))
+        if older.id == digests.id:
             return digests
-
-        legacy = self._combined(roots, {key: module.legacy or module for key, module in modules.items()})
-        return replace(digests, legacy=SourceDigests(legacy.id, legacy.without_queries, legacy.queries))
+        return replace(digests, before_python_3_15=SourceDigests(older.id, older.without_queries, older.queries))
 
     def _combined(self, roots: list[_Location], modules: dict[str, ModuleDigests]) -> SourceDigests:
         with_classes = {OWN_MODULE, *(root.name for root in roots)}

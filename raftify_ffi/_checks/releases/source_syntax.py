@@ -1,7 +1,8 @@
 """Digests the statements of one file (S29, changed code).
 
-A digest covers the syntax tree, without layout, comments and docstrings, and is the same on every
-Python. Nodes store digests, so a change to their computation would look like an edit.
+A digest covers the syntax tree, without layout, comments and docstrings. Nodes store digests, so a change
+to their computation would look like an edit. They are the same on every Python, except that an import has
+the further field `is_lazy` from Python 3.15 on.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import copy
 import hashlib
 import itertools
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -26,6 +27,7 @@ _COMPOUND: Final = (ast.ClassDef, ast.If, ast.Try, ast.ExceptHandler)
 _BLOCKS: Final = ("body", "handlers", "orelse", "finalbody")
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
 _MAIN_BLOCK: Final = "if __name__ …"
+_LAZY_FIELD: Final = "is_lazy"
 
 
 def digest_of(texts: Iterable[str]) -> str:
@@ -41,25 +43,13 @@ def digest_module(data: bytes) -> ModuleDigests:
     except (SyntaxError, ValueError):  # an extension module, or one for another Python
         return ModuleDigests(checksum, checksum=checksum, without_query_imports=checksum)
 
-    known_tokens: dict[ast.stmt, list[str]] = {}
-    digester = _Digester(known_tokens, is_legacy=False)
+    digester = _Digester()
     digester.add_block(tree.body, "")
-    digests = digester.result(checksum)
-    if "is_lazy" not in ast.Import._fields or not digests.imports:
-        return digests
-
-    digester = _Digester(known_tokens, is_legacy=True)
-    digester.add_block(tree.body, "")
-    legacy = digester.result("")
-    of_queries = {name: digest for name, digest in (legacy.statements or {}).items() if name in legacy.queries}
-    return replace(digests, legacy=replace(legacy, statements=of_queries, imports=(), exports=()))
+    return digester.result(checksum)
 
 
 class _Digester:
-    def __init__(self, known_tokens: dict[ast.stmt, list[str]], *, is_legacy: bool) -> None:
-        #: The tokens of each statement without an import. `ModuleDigests.legacy` reuses them.
-        self._known_tokens = known_tokens
-        self._is_legacy = is_legacy
+    def __init__(self) -> None:
         self._in_order: list[str] = []
         self._by_name: dict[str, list[str]] = {}
         self._queries: list[str] = []
@@ -69,18 +59,29 @@ class _Digester:
         #: The name that each top-level import binds, by its digest.
         self._bound_names: dict[str, str] = {}
         self._tokens_outside_queries: set[str] = set()
+        #: Maps the digest of a statement that contains an import to the one that older Pythons compute.
+        self._before_python_3_15: dict[str, str] = {}
 
     def result(self, checksum: str) -> ModuleDigests:
-        query_imports = {digest for digest, name in self._bound_names.items() if not self._is_needed(name)}
+        digests = self._combined(lambda digest: digest)
+        older = None
+        if self._before_python_3_15:
+            older = self._combined(lambda digest: self._before_python_3_15.get(digest, digest))
+
+        imports = tuple(sorted(self._imports))
+        exports = tuple(self._exports)
+        return replace(digests, checksum=checksum, imports=imports, exports=exports, before_python_3_15=older)
+
+    def _combined(self, convert: Callable[[str], str]) -> ModuleDigests:
+        """Combines the digests of the statements, after converting each."""
+        in_order = [convert(one) for one in self._in_order]
+        query_imports = {convert(digest) for digest, name in self._bound_names.items() if not self._is_needed(name)}
         return ModuleDigests(
-            digest=digest_of(self._in_order),
-            statements={name: digest_of(digests)[:8] for name, digests in self._by_name.items()},
-            checksum=checksum,
+            digest=digest_of(in_order),
+            statements={name: digest_of(map(convert, digests))[:8] for name, digests in self._by_name.items()},
             queries=tuple(self._queries),
             query_imports=tuple(sorted(query_imports)),
-            without_query_imports=digest_of(one for one in self._in_order if one not in query_imports),
-            imports=tuple(sorted(self._imports)),
-            exports=tuple(self._exports),
+            without_query_imports=digest_of(one for one in in_order if one not in query_imports),
         )
 
     def _is_needed(self, imported: str) -> bool:
@@ -123,16 +124,14 @@ class _Digester:
             self._in_order.append(f"end of {field}")
 
     def _add(self, name: str, tree: Any) -> str:
-        is_statement = isinstance(tree, ast.stmt)
-        tokens = self._known_tokens.get(tree) if is_statement else None
-        if tokens is None:
-            tokens = self._tokens(tree)
-            if is_statement and "Import" not in tokens and "ImportFrom" not in tokens:
-                self._known_tokens[tree] = tokens
+        tokens = self._tokens(tree)
         if name not in self._queries:
             self._tokens_outside_queries.update(tokens)
 
         digest = digest_of(tokens)
+        if _LAZY_FIELD in tokens:
+            self._before_python_3_15[digest] = digest_of(self._tokens(tree, omits_lazy_fields=True))
+
         self._by_name.setdefault(name, []).append(digest)
         if name.startswith("__all__") and isinstance(tree, ast.AST):
             constants = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
@@ -145,8 +144,11 @@ class _Digester:
         decorators = {_dotted(one).rpartition(".")[2] for one in statement.decorator_list}
         return bool(decorators & self._query_decorators)
 
-    def _tokens(self, tree: Any) -> list[str]:
-        """Flattens a tree, and records its imports. A long expression is too deep for recursion."""
+    def _tokens(self, tree: Any, *, omits_lazy_fields: bool = False) -> list[str]:
+        """Flattens a tree, and records its imports. A long expression is too deep for recursion.
+
+        An import that is lazy always keeps its field.
+        """
         tokens = []
         pending = [tree]
         for node in pending:  # it grows meanwhile
@@ -174,9 +176,7 @@ class _Digester:
                 tokens.append(kind.__name__)
                 for field in node._fields:
                     value = getattr(node, field, None)
-                    if field == "is_lazy" and not (
-                        value or self._is_legacy
-                    ):  # Python 3.15 has 0 for an ordinary import
+                    if omits_lazy_fields and field == _LAZY_FIELD and not value:
                         continue
                     # The fields that a newer Python adds are empty for older syntax.
                     if value is not None and value != [] and field not in _IGNORED_FIELDS:

@@ -111,7 +111,6 @@ def test_a_command_with_an_import_agrees_across_python_3_15(fingerprint: Callabl
         other = msgspec.json.decode(stored, type=Fingerprint)
         assert unmarked(mine, other) == unmarked(other, mine) == []
         assert unmarked(changed, other) == unmarked(other, changed) == ["Shop.buy"]
-        assert not body.without_precise_hashes().differs(theirs, 1, is_same_python=False)
 
 
 QUIRKS = """

@@ -270,6 +270,17 @@ def test_an_announcement_fits_and_older_releases_read_it(load: Load, count: int)
     assert (announced(one).id, announced(one).source.id) == (one.id, source.id)
 
 
+@pytest.mark.parametrize(("count", "kept"), [(269, 269), (270, 236)])
+@pytest.mark.parametrize("older", [None, Body("d" * 12, "e" * 12)])
+def test_an_announcement_names_as_many_commands_as_in_release_0_8_0(count: int, kept: int, older: Body | None) -> None:
+    body = Body("a" * 12, "b" * 12)
+    names = [f"Till.c_{number:03}" for number in range(count)]
+    bodies = dict.fromkeys(names, body.with_older_python(older))
+
+    received = announced(Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12))).code.bodies(1)
+    assert {name: one for name, one in received.items() if name in names} == dict.fromkeys(names[:kept], body)
+
+
 def test_entries_that_a_refused_node_has_stored_never_count_as_its_own(load: Load, tmp_path: Path) -> None:
     old = release(load(PROGRAM))
     new = release(load(PROGRAM, FEE))

@@ -189,7 +189,7 @@ def test_layout_comments_and_encoding_are_ignored(data: bytes) -> None:
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_digest_is_the_same_on_every_python_and_in_every_release() -> None:
+def test_a_digest_is_the_same_in_every_release_and_known_for_older_pythons() -> None:
     source = rf"""{RULES}
 TEXT = f"a{{FEE!r:>{{TAX}}}}" "b" f"{{FEE=}}{{TAX:}}{{TAX:.2f}}" "\d\U0001fae8"
 LONG = {" + ".join(["1"] * 500)}
@@ -197,7 +197,9 @@ async def run(a, /, *b, c=None, **d):
     match a:
         case [None, *_] | {{"k": False}}: return {{**d, 1: lambda: b[1:]}}
 """
-    assert digest_module(source.encode()).digest == "a862f74ba926"
+    module = digest_module(source.encode())
+    assert module.digest == ("00e4e4582e2a" if sys.version_info >= (3, 15) else "a862f74ba926")
+    assert (module.before_python_3_15 or module).digest == "a862f74ba926"
 
 
 @pytest.mark.parametrize("decorator", ["@query", "@query()", "@read"])
@@ -324,14 +326,42 @@ def test_a_module_without_source_is_unknown(tmp_path: Path) -> None:
     assert_unknown(digests(tmp_path), "`outlet.rules` has no source file")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 15), reason="older Pythons have no lazy imports")
-def test_digests_that_release_0_8_0_stored_on_python_3_15_show_no_edit(old: SourceDigests, tmp_path: Path) -> None:
-    stored = SourceDigests("d35d435699c2", "5e03a88c12bf", ("51807e33", "9e32fd9f", "a1976204"))
+#: What release 0.8.0 computes for `FILES`.
+ON_PYTHON_3_14 = SourceDigests("2fe49225bded", "53e551a97650", ("a1976204", "b1ae8298", "b3fcf962"))
+ON_PYTHON_3_15 = SourceDigests("d35d435699c2", "5e03a88c12bf", ("51807e33", "9e32fd9f", "a1976204"))
+from_python_3_15 = pytest.mark.skipif(sys.version_info < (3, 15), reason="older Pythons have no lazy imports")
+
+
+def test_the_ids_are_those_of_release_0_8_0_on_the_same_python(old: SourceDigests) -> None:
+    stored = ON_PYTHON_3_15 if sys.version_info >= (3, 15) else ON_PYTHON_3_14
+    assert SourceDigests(old.id, old.without_queries, old.queries) == stored
+
+
+@from_python_3_15
+@pytest.mark.parametrize("stored", [ON_PYTHON_3_14, ON_PYTHON_3_15])
+def test_digests_from_either_python_show_only_real_edits(
+    stored: SourceDigests, old: SourceDigests, tmp_path: Path
+) -> None:
     with_query = digests(write(tmp_path / "query", {"#method": QUERY}))
     edited = digests(write(tmp_path / "edited", {"19": "21"}))
 
-    assert stored.id != old.id
     assert old.change_from(stored) is stored.change_from(old.within(4096)) is SourceChange.SAME
     assert with_query.change_from(stored) is SourceChange.QUERIES_ADDED
     assert stored.change_from(with_query) is SourceChange.QUERIES_REMOVED
     assert edited.change_from(stored) is stored.change_from(edited) is SourceChange.EDITED
+
+
+@from_python_3_15
+def test_an_edit_that_comes_with_python_3_15_is_named_without_the_imports(old: SourceDigests, tmp_path: Path) -> None:
+    stored = old.on_older_python()
+    edited = digests(write(tmp_path / "edited", {"19": "21"}))
+
+    assert edited.edits_from(stored) == stored.edits_from(edited) == ["`outlet.rules.FEE` was edited"]
+
+
+@from_python_3_15
+def test_making_an_import_lazy_is_an_edit(old: SourceDigests, tmp_path: Path) -> None:
+    edited = digests(write(tmp_path / "edited", {"import msgspec": "lazy import msgspec"}))
+
+    for stored in (old, old.on_older_python()):
+        assert edited.edits_from(stored) == ["the imports of `outlet.rules` were edited"]

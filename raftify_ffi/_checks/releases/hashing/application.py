@@ -27,15 +27,17 @@ _T = typing.TypeVar("_T")
 class Application:
     """The application's classes that make up one state."""
 
-    def __init__(self, versions: list[Interface]) -> None:
+    def __init__(self, versions: list[Interface], *, omits_lazy_fields: bool = False) -> None:
         self._facts: dict[tuple[object, int], tuple[object, Any]] = {}
         self._owned: dict[str | None, bool] = {}
         self.interface = interface = versions[-1]
         self.root = interface.cls
         #: The files of the application's modules that the analysis has looked at, by module name.
         self.reached_files: dict[str, str] = {}
-        #: Python 3.15 gives each import statement a field `is_lazy`. Whether a walk has met one, and whether to omit it.
-        self.has_lazy_fields = self.omits_lazy_fields = False
+        #: Python 3.15 gives each import statement a field `is_lazy`. Without it, the hashes are those of older Pythons.
+        self.omits_lazy_fields: Final = omits_lazy_fields
+        #: Whether the analysis has met such a field.
+        self.has_lazy_fields = False
         self.oldest = versions[0].version
         #: The root class and its parts' classes, each with its name in the log.
         self.owners = {interface.cls: interface.name} | {one.cls: one.kind for one in interface.parts.values()}

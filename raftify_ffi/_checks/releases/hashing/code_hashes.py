@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from .python_quirks import ALL_QUIRKS
 
@@ -69,9 +69,13 @@ class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
             return not self.has_same_source(other)
         return is_same_python and self.bytecode != other.bytecode
 
-    def without_precise_hashes(self) -> Body:
-        older = self.before_python_3_15
-        return replace(self, by_version=(), before_python_3_15=older and older.without_precise_hashes())
+    def with_older_python(self, older: Body | None) -> Body:
+        return replace(self, before_python_3_15=None if older == self else older)
+
+    def to_array(self) -> tuple[Any, ...]:
+        """Omits the last field if it is None. msgspec would write `null`."""
+        fields = astuple(self)
+        return fields[:-1] if self.before_python_3_15 is None else fields
 
     def has_same_source(self, other: Body) -> bool:
         if self.variants and other.variants:
@@ -155,22 +159,42 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         is_new = bool(old.release) and self.has_upgrade() and not old.has_upgrade()
         return is_new and old.newest < self.newest and self.classes[-1][0] <= old.newest
 
-    def within(self, max_bytes: int) -> Fingerprint:
-        """Returns a fingerprint whose JSON has at most this length. It first omits the more precise hashes, and then lets
-        the commands that do not fit share one entry.
-        """
-        if len(msgspec.json.encode(self)) <= max_bytes:
-            return self
+    def to_array(self) -> list[Any]:
+        """Returns the form for an announcement, in which each command must take no more room than in release 0.8.0."""
         classes = [
-            (oldest, newest, {name: one.without_precise_hashes() for name, one in bodies.items()})
+            (oldest, newest, {name: body.to_array() for name, body in bodies.items()})
             for oldest, newest, bodies in self.classes
         ]
-        fingerprint = replace(self, classes=classes)
+        return [self.python, classes, self.release, self.accepted]
+
+    @property
+    def announced_bytes(self) -> int:
+        return len(msgspec.json.encode(self.to_array()))
+
+    def within(self, max_bytes: int) -> Fingerprint:
+        """Returns a fingerprint with at most these `announced_bytes`. It first omits the hashes for older Pythons, then
+        the more precise hashes, and then lets the commands that do not fit share one entry.
+        """
+        if self.announced_bytes <= max_bytes:
+            return self
+
+        fingerprint = self._with_each_body(before_python_3_15=None)
+        if fingerprint.announced_bytes > max_bytes:
+            fingerprint = fingerprint._with_each_body(by_version=())
+
+        classes = fingerprint.classes
         kept = max((len(bodies) for _, _, bodies in classes), default=0)
-        while len(msgspec.json.encode(fingerprint)) > max_bytes and kept:
+        while fingerprint.announced_bytes > max_bytes and kept:
             kept = kept * 7 // 8
             fingerprint = replace(self, classes=[(*one[:2], _merged(one[2], kept)) for one in classes])
         return fingerprint
+
+    def _with_each_body(self, **changes: Any) -> Fingerprint:
+        classes = [
+            (oldest, newest, {name: replace(body, **changes) for name, body in bodies.items()})
+            for oldest, newest, bodies in self.classes
+        ]
+        return replace(self, classes=classes)
 
 
 def _merged(bodies: dict[str, Body], kept: int) -> dict[str, Body]:

@@ -56,22 +56,18 @@ def fingerprint_of(
     classes = []
     for cls in dict.fromkeys(one.cls for one in interfaces.values()):
         versions = [version for version, one in interfaces.items() if one.cls is cls]
-        application = Application([interfaces[version] for version in sorted(versions)])
-        if bodies := _bodies_of(application, failures):
+        in_order = [interfaces[version] for version in sorted(versions)]
+        application = Application(in_order)
+        bodies = _Hasher(application, failures).bodies()
+        if application.has_lazy_fields:
+            older = _Hasher(Application(in_order, omits_lazy_fields=True), failures).bodies()
+            bodies = {name: body.with_older_python(older.get(name)) for name, body in bodies.items()}
+
+        if bodies:
             classes.append((min(versions), max(versions), bodies))
         if reached_files is not None:
             reached_files.update(application.reached_files)
     return Fingerprint(_PYTHON, classes, Fingerprint(_PYTHON, classes).id)
-
-
-def _bodies_of(application: Application, failures: dict[str, Exception]) -> dict[str, Body]:
-    bodies = _Hasher(application, failures).bodies()
-    if application.has_lazy_fields:
-        application.omits_lazy_fields = True
-        for name, older in _Hasher(application, failures).bodies().items():
-            if older != bodies[name]:
-                bodies[name] = replace(bodies[name], before_python_3_15=older)
-    return bodies
 
 
 class _Hasher:
