@@ -7,7 +7,7 @@ from ..definition.format_markers import Added, Derived, Removed, added_in, chang
 from ..definition.replicated import declared_fields_only
 from ..definition.state_id import QUERY_NAME, StateId, split_result, wrap_query
 from ..restored import is_lost, lost_in
-from ..table.byte_table import ByteTable, entry_size
+from ..table.byte_table import ByteTable, bound_between, entry_size
 from ..table.field import PIECE_ENTRIES, Step, pieces
 from ..table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
 from ..table.ordered import POSITION_BYTES, GroupedTable, K, OrderedTable, StoredGroups, V, group_overhead, in_order
@@ -37,6 +37,7 @@ __all__ = [
     "Timed",
     "V",
     "added_in",
+    "bound_between",
     "changed_in",
     "collect_result",
     "containers_in",

@@ -336,7 +336,7 @@ class ByteTable(TableBacked, Account):
         else:
             count = min(length // _MAX_PAGE_BYTES + 1, len(entries))
             cuts = [len(entries) * part // count for part in range(1, count)]
-        bounds = [_bound_between(_key_of(entries[cut - 1]), _key_of(entries[cut])) for cut in cuts]
+        bounds = [bound_between(_key_of(entries[cut - 1]), _key_of(entries[cut])) for cut in cuts]
         pages = [_START.join((b"", *entries[start:stop], b"")) for start, stop in pairwise((0, *cuts, None))]
         large: list[dict[bytes, bytes]] = [{} for _ in pages]
         for key, value in self._large[number].items():
@@ -370,7 +370,7 @@ def _key_of(entry: bytes) -> bytes:
     return entry.partition(_VALUE)[0].replace(_ZERO, b"\0")
 
 
-def _bound_between(below: bytes, above: bytes) -> bytes:
+def bound_between(below: bytes, above: bytes) -> bytes:
     """Returns the shortest prefix of `above` that is greater than `below`."""
     shared = next((at for at, (low, high) in enumerate(zip(below, above)) if low != high), len(below))
     return above[: shared + 1]

@@ -9,6 +9,7 @@ from typing import ClassVar, Final
 from msgspec import Struct, msgpack
 
 from ... import Replicated
+from ..._replicated.api.parts import bound_between
 
 #: A page that exceeds either limit is split, unless it has only one entry.
 _MAX_PAGE_ENTRIES: Final = 64
@@ -129,7 +130,7 @@ class Pages(Replicated):
         cursor = self.cursor
         entries = cursor.entries
         middle = len(entries) // 2
-        self.bounds.insert(cursor.page, _bound_between(entries[middle - 1], entries[middle]))
+        self.bounds.insert(cursor.page, bound_between(entries[middle - 1], entries[middle]))
         if at < middle:
             self.pages.insert(cursor.page + 1, _packed(entries[middle:]))
             del entries[middle:]
@@ -144,8 +145,3 @@ class Pages(Replicated):
 
 def _packed(entries: list[bytes]) -> bytes:
     return bytes(memoryview(_encode(entries)))  # the encoder's own result keeps its spare capacity
-
-
-def _bound_between(lower: bytes, upper: bytes) -> bytes:
-    """Returns the shortest prefix of `upper` that is above `lower`."""
-    return upper[: next(at for at, (one, other) in enumerate(zip(lower, upper), 1) if one != other)]
