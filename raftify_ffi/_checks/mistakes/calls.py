@@ -11,7 +11,7 @@ import functools
 import random
 import types
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -50,11 +50,12 @@ from .names import (
     class_of,
     identity_of,
     is_a,
+    is_inferred,
     names_its_receiver,
     unbind,
     wrapped_by,
 )
-from .passed_fields import Fields, PassedFields
+from .passed_fields import Fields, PassedFields, is_of_pydantic
 from .replaced_fields import ReplacedField, hooks_that_set
 from .replacements import call_of_partial
 from .silencing import is_field_silenced, is_line_silenced
@@ -90,6 +91,7 @@ class _Postponed:
 
     key: object
     seeded: frozenset[random.Random]
+    is_indirect: bool
     follow: Callable[[], list[_Call | _Postponed]] = dataclasses.field(compare=False)
 
 
@@ -170,7 +172,11 @@ class _Search:
         self.unstable_functions = UnstableFunctions()
         self.cached_properties = CachedProperties(interface, records)
         self.nodes_in_function: Callable[[ast.AST], list[ast.AST]] = functools.cache(nodes_in)
-        self.logged_values = LoggedValues(self.attributes, self._packages, self._tree_of, self.nodes_in_function)
+        logged = functools.partial(LoggedValues, self.attributes, self._packages, self._tree_of, self.nodes_in_function)
+        self._logged_values = {one: logged(accepts_callable=one) for one in (False, True)}
+        #: Whether a step to the current code was inferred, as through a handler. Only such code gets the exemptions that
+        #: can hide a mistake: for a default that seems to be replaced, and for a duration that a callable object keeps.
+        self.is_indirect = False
         #: The generators that the current entry point has seeded so far.
         self.seeded: set[random.Random] = set()
         #: The calls that a function reaches, and the generators that are seeded afterwards.
@@ -179,6 +185,20 @@ class _Search:
         self._depth = 0
         self._trees: dict[str, dict[types.CodeType, ast.FunctionDef | ast.Lambda]] = {}
         self._function_trees = functools.cache(self._find_tree)
+
+    @property
+    def logged_values(self) -> LoggedValues:
+        return self._logged_values[self.is_indirect]
+
+    @contextmanager
+    def step(self, *, is_indirect: bool) -> Iterator[None]:
+        """Everything behind an indirect step is indirect too."""
+        before = self.is_indirect
+        self.is_indirect = before or is_indirect
+        try:
+            yield
+        finally:
+            self.is_indirect = before
 
     def calls_from(self, entry_point: Any) -> list[_Call]:
         self.seeded = set()
@@ -189,7 +209,8 @@ class _Search:
                 seen[one] = None
                 if isinstance(one, _Postponed):
                     self.seeded = set(one.seeded)
-                    pending += reversed(one.follow())
+                    with self.step(is_indirect=one.is_indirect):
+                        pending += reversed(one.follow())
         return [one for one in seen if isinstance(one, _Call)]
 
     def follow(
@@ -218,10 +239,10 @@ class _Search:
             return []
 
         values = self._parameters_of(tree).values_for(arguments, self.version, is_bound=receiver is not UNKNOWN)
-        key = function, identity_of(receiver), is_result_logged, frozenset(self.seeded), values
+        key = function, identity_of(receiver), is_result_logged, frozenset(self.seeded), values, self.is_indirect
         if key not in self._results:
             follow = functools.partial(self._read, function, receiver, arguments, is_result_logged=is_result_logged)
-            postponed = _Postponed(key, frozenset(self.seeded), follow)
+            postponed = _Postponed(key, frozenset(self.seeded), self.is_indirect, follow)
             if self._depth >= _MAX_DEPTH:
                 return [postponed]
 
@@ -443,17 +464,19 @@ class _FunctionReader(ast.NodeVisitor):
 
         for source in clock_comparisons(model, {node.attr: self._passed.of_assignment(node)}):
             self._report(node, source)
-        for validator, arguments in validators_of_assignment(model, node.attr):
-            self._follow(validator, node, arguments)
+        with self._search.step(is_indirect=is_inferred(self._scope.resolve(node.value))):
+            for validator, arguments in validators_of_assignment(model, node.attr):
+                self._follow(validator, node, arguments)
 
     def _follow(self, target: Any, node: ast.expr, arguments: Arguments = _UNKNOWN_ARGUMENTS) -> None:
         if not is_a(target, _FUNCTIONS):
             return
         if target is self._wrapped:  # the search follows it, with the wrapper's arguments
             return
-        calls = self._search.follow(target, arguments, is_result_logged=False)
-        if calls and self._is_logged(node):
-            calls = self._search.follow(target, arguments, is_result_logged=True)
+        with self._search.step(is_indirect=is_inferred(target)):
+            calls = self._search.follow(target, arguments, is_result_logged=False)
+            if calls and self._is_logged(node):
+                calls = self._search.follow(target, arguments, is_result_logged=True)
         self._calls += calls
 
     def visit_Call(self, node: ast.Call) -> None:
@@ -469,11 +492,10 @@ class _FunctionReader(ast.NodeVisitor):
         if isinstance(node.func, ast.Attribute) and node.func.attr in ("model_copy", "copy"):
             self._visit_copy(node, node.func)
 
-        # A handler is more certain than the method that `resolve` guesses from its name.
-        handlers = self._handlers.selected_by(node.func)
-        for handler in handlers:
-            self._visit_call_of_handler(as_function(handler), node)
-        if function is not UNKNOWN and not (handlers and isinstance(node.func, ast.Attribute)):
+        for handler in self._handlers.selected_by(node.func):
+            with self._search.step(is_indirect=True):
+                self._visit_call_of_handler(as_function(handler), node)
+        if function is not UNKNOWN:
             self._visit_call_of(function, node, self._arguments_of(node, function))
 
     def _follow_handlers_in_arguments(self, call: ast.Call, function: Any) -> None:
@@ -484,7 +506,8 @@ class _FunctionReader(ast.NodeVisitor):
     def _follow_handlers(self, node: ast.expr) -> None:
         """Follows the handlers that this function hands to other code, which may call them."""
         for handler in self._handlers.selected_by(node):
-            self._follow(as_function(handler), node, _HIDDEN_ARGUMENTS)
+            with self._search.step(is_indirect=True):
+                self._follow(as_function(handler), node, _HIDDEN_ARGUMENTS)
 
     def _visit_call_of_handler(self, handler: Any, node: ast.Call) -> None:
         receiver = self._scope.resolve(node.args[0]) if node.args and is_unbound_method(handler) else UNKNOWN
@@ -500,7 +523,8 @@ class _FunctionReader(ast.NodeVisitor):
             self._follow(function, node, arguments)
         elif not is_a(function, (type, types.BuiltinFunctionType)):
             method = self._search.attributes.get(function, "__call__")
-            self._follow(method, node, arguments._replace(may_pass_all=not arguments.is_complete))
+            with self._search.step(is_indirect=True):
+                self._follow(method, node, arguments._replace(may_pass_all=not arguments.is_complete))
 
         generator = generator_seeded_by(function)
         if generator is not None and (node.args or node.keywords):
@@ -513,11 +537,23 @@ class _FunctionReader(ast.NodeVisitor):
             self._report(node, source)
         elif is_a(function, type):
             self._visit_construction(function, node, arguments)
-        elif (method := creating_method(function)) == "model_validate":
-            self._visit_validation(function.receiver, node, self._passed.of_validation(node))
-        elif method == "model_construct":
-            factories = omitted_model_factories(function.receiver, self._passed.of_keywords(node))
-            self._report_factories(function.receiver, node, factories, runs_hooks=False)
+        elif (method := creating_method(function)) is not None:
+            is_plain = is_of_pydantic(function.function) and function.function.__name__ == method
+            with self._search.step(is_indirect=not is_plain):
+                self._visit_creating_method(function.receiver, method, node)
+
+    def _visit_creating_method(self, model: type[Any], method: str, node: ast.Call) -> None:
+        if method == "model_validate":
+            self._visit_validation(
+                model, node, self._passed.of_validation(node), self._passed.shown_by_validation(node)
+            )
+            return
+
+        if not self._search.is_indirect:
+            self._report_factories(model, node, omitted_model_factories(model, self._passed.shown_by_keywords(node)))
+        with self._search.step(is_indirect=True):
+            factories = omitted_model_factories(model, self._passed.of_keywords(node))
+            self._report_factories(model, node, factories, runs_hooks=False)
 
     def _arguments_of(self, call: ast.Call, function: Any) -> Arguments:
         arguments = self._values.arguments_of(call, self._scope)
@@ -566,15 +602,27 @@ class _FunctionReader(ast.NodeVisitor):
         for name, passed in (("__init__", arguments), ("__post_init__", arguments.as_fields_of(cls))):
             self._follow(bind(self._search.attributes.of_class(cls, name), cls, Instance(cls)), node, passed)
 
-        if is_model(cls):
-            self._visit_validation(cls, node, None if node.args else self._passed.of_keywords(node))
+        if is_model(cls) and node.args:
+            self._visit_validation(cls, node, None, None)
+        elif is_model(cls):
+            self._visit_validation(cls, node, self._passed.of_keywords(node), self._passed.shown_by_keywords(node))
         elif not any(isinstance(one, ast.Starred) for one in node.args):
-            self._report_factories(cls, node, _omitted_factories(cls, len(node.args), self._passed.of_keywords(node)))
+            factories = _omitted_factories(cls, len(node.args), self._passed.of_keywords(node))
+            with self._search.step(is_indirect=any(one.arg is None for one in node.keywords)):
+                self._report_factories(cls, node, factories)
 
-    def _visit_validation(self, model: type[Any], node: ast.Call, passed: Fields) -> None:
-        self._report_factories(model, node, omitted_model_factories(model, passed))
+    def _visit_validation(self, model: type[Any], node: ast.Call, passed: Fields, shown: Fields) -> None:
+        """`shown` has the fields that the call shows by itself, and `passed` those that were inferred."""
+        if not self._search.is_indirect:
+            self._visit_factories_and_validators(model, node, shown)
+        with self._search.step(is_indirect=True):
+            self._visit_factories_and_validators(model, node, passed)
+
         for source in clock_comparisons(model, validated_fields(model, passed)):
             self._report(node, source)
+
+    def _visit_factories_and_validators(self, model: type[Any], node: ast.Call, passed: Fields) -> None:
+        self._report_factories(model, node, omitted_model_factories(model, passed))
         for validator, arguments in validators_of_creation(model, passed):
             self._follow(validator, node, arguments)
 
@@ -607,13 +655,19 @@ class _FunctionReader(ast.NodeVisitor):
     ) -> None:
         for name, factory in factories:
             sources = self._sources_of_factory(factory)
-            if not sources or ReplacedField(cls, name, self._scope, self._passed).is_replaced_after(node):
+            if not sources or is_field_silenced(Check.CALL, cls, name):
                 continue
 
-            hooks = hooks_that_set(cls, name) if runs_hooks else []
-            is_replaced = bool(hooks) and not any(map(self._sources_of_factory, hooks))
-            if not is_replaced and not is_field_silenced(Check.CALL, cls, name):
+            is_exempt = self._search.is_indirect and self._seems_replaced(cls, name, node, runs_hooks=runs_hooks)
+            if not is_exempt:
                 self._report(node, sources[0], f"{cls.__name__}.{name}")
+
+    def _seems_replaced(self, cls: type[Any], name: str, node: ast.Call, *, runs_hooks: bool) -> bool:
+        if ReplacedField(cls, name, self._scope, self._passed).is_replaced_after(node):
+            return True
+
+        hooks = hooks_that_set(cls, name) if runs_hooks else []
+        return bool(hooks) and not any(map(self._sources_of_factory, hooks))
 
     def _sources_of_factory(self, factory: Any) -> list[Source]:
         if (source := self._source_of(factory, _CALL_OF_FACTORY)) is not None:

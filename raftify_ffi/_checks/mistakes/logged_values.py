@@ -37,7 +37,10 @@ class _Reading(NamedTuple):
 
 
 class LoggedValues:
-    """`tree_of` returns the source of a function of the application, and None for anything else."""
+    """`tree_of` returns the source of a function of the application, and None for anything else.
+
+    With `accepts_callable`, a duration that a callable object keeps in its own attributes counts as a metric.
+    """
 
     def __init__(
         self,
@@ -45,7 +48,10 @@ class LoggedValues:
         own_packages: Container[str],
         tree_of: Callable[[Any], ast.FunctionDef | ast.Lambda | None],
         nodes_in_function: Callable[[ast.AST], list[ast.AST]],
+        *,
+        accepts_callable: bool,
     ) -> None:
+        self._accepts_callable = accepts_callable
         self._attributes = attributes
         self._own_packages = own_packages
         self._tree_of = tree_of
@@ -127,7 +133,7 @@ class LoggedValues:
             if self._calls_logging_helper(statement.value, scope, depth):
                 return list(self._without_stored_arguments(statement, scope, depth))
 
-        target = global_written_by(statement, scope)
+        target = global_written_by(statement, scope, accepts_callable=self._accepts_callable)
         if target is None:
             return []
         if is_client_of_library(target, self._own_packages):

@@ -37,17 +37,25 @@ _BUILTIN_ATTRIBUTES: Final = frozenset(
 
 class Instance(NamedTuple):
     annotation: Any
+    #: Whether the annotation is only a hint, as for the items of a `list[Base]` parameter. The object's class may differ.
+    is_inferred: bool = False
 
 
 class Bound(NamedTuple):
     function: Callable[..., Any]
     #: What its first parameter refers to.
     receiver: Any
+    #: Whether only such a hint leads to this method.
+    is_inferred: bool = False
 
 
 def is_a(value: Any, classes: Any) -> bool:
     """Unlike `isinstance`, it does not make a lazy proxy load its object."""
     return issubclass(type(value), classes)
+
+
+def is_inferred(value: Any) -> bool:
+    return is_a(value, (Instance, Bound)) and bool(value.is_inferred)
 
 
 def class_of(value: Any) -> Any:
@@ -72,6 +80,15 @@ def instance_of(annotation: Any) -> Any:
     return Instance(annotation) if is_a(origin, type) else UNKNOWN
 
 
+def _inferred(value: Any) -> Any:
+    return value._replace(is_inferred=True) if is_a(value, (Instance, Bound)) else value
+
+
+def _part_of(container: Instance, annotation: Any) -> Any:
+    part = instance_of(annotation)
+    return _inferred(part) if container.is_inferred else part
+
+
 class Attributes:
     """Looks up attributes. `classes` lists the types in the state and in the commands' arguments."""
 
@@ -85,6 +102,9 @@ class Attributes:
     def get(self, owner: Any, name: str) -> Any:
         if owner is UNKNOWN:
             return self._of_unknown(name)
+        if is_a(owner, Instance) and owner.is_inferred:
+            guessed = self._of_unknown(name)  # a class in the state may override the method
+            return _inferred(self._of_instance(class_of(owner), name)) if guessed is UNKNOWN else guessed
         if is_a(owner, Instance):
             return self._of_instance(class_of(owner), name)
         if is_a(owner, types.ModuleType):
@@ -106,7 +126,7 @@ class Attributes:
 
         guessed = self._of_unknown(name)  # an annotation may name a base class
         is_of_subclass = is_a(guessed, Bound) and cls in class_of(guessed.receiver).__mro__
-        return guessed if is_of_subclass and len(_subclasses_that_define(cls, name)) <= 1 else UNKNOWN
+        return _inferred(guessed) if is_of_subclass and len(_subclasses_that_define(cls, name)) <= 1 else UNKNOWN
 
     def _guess(self, name: str) -> Any:
         """Assumes that a method is that of a class in the state, if nothing else there has its name."""
@@ -209,7 +229,7 @@ class Scope:
 
     def _parameter(self, annotation: ast.expr) -> Any:
         named = self.resolve(annotation)
-        return instance_of(named if is_a(named, type) else self._type(annotation))
+        return instance_of(named) if is_a(named, type) else _inferred(instance_of(self._type(annotation)))
 
     def _type(self, node: ast.expr) -> Any:
         """Returns the type that an annotation stands for, without None and metadata, or else `Any`."""
@@ -247,7 +267,7 @@ class Scope:
             item_types = _type_arguments(value) if class_of(value) is tuple else ()
             is_known = len(item_types) == len(target.elts)
             for number, inner in enumerate(target.elts):
-                self.assign(inner, instance_of(item_types[number]) if is_known else UNKNOWN)
+                self.assign(inner, _part_of(value, item_types[number]) if is_known else UNKNOWN)
 
     def add_import(self, statement: ast.Import | ast.ImportFrom) -> None:
         """Knows only the modules that are loaded already."""
@@ -280,8 +300,9 @@ class Scope:
         """Returns what a loop over the expression yields."""
         container = self.resolve(node)
         arguments = _type_arguments(container)
-        is_uniform = class_of(container) is not tuple or arguments[-1:] == (...,)
-        return instance_of(arguments[0]) if arguments and is_uniform else UNKNOWN
+        if class_of(container) is tuple:
+            return _inferred(instance_of(arguments[0])) if arguments[-1:] == (...,) else UNKNOWN
+        return _part_of(container, arguments[0]) if arguments else UNKNOWN
 
     def _attribute(self, node: ast.Attribute) -> Any:
         match node.value:
@@ -312,9 +333,9 @@ class Scope:
         if arguments and name in _ITEM_METHODS:
             return _item_of(owner)
         if arguments and name == "values":
-            return Instance(types.GenericAlias(list, arguments[-1:]))
+            return _part_of(owner, types.GenericAlias(list, arguments[-1:]))
         if arguments and name in ("items", "scan"):
-            return Instance(types.GenericAlias(list, (types.GenericAlias(tuple, arguments),)))
+            return _part_of(owner, types.GenericAlias(list, (types.GenericAlias(tuple, arguments),)))
         if is_a(owner, (types.ModuleType, type)):
             return self._result_of_function(self._attributes.get(owner, name), call)
         return UNKNOWN
@@ -326,7 +347,7 @@ class Scope:
             elements = map(self.element_of, call.args)
             kinds = [one.annotation if is_a(one, Instance) else Any for one in elements]
             row = kinds if function is zip else [int, *kinds[:1]]
-            return Instance(types.GenericAlias(list, (types.GenericAlias(tuple, tuple(row)),)))
+            return Instance(types.GenericAlias(list, (types.GenericAlias(tuple, tuple(row)),)), is_inferred=True)
         return Instance(function) if is_a(function, type) and function is not type else UNKNOWN
 
 
@@ -344,5 +365,5 @@ def _type_arguments(value: Any) -> tuple[Any, ...]:
 def _item_of(container: Any) -> Any:
     arguments = _type_arguments(container)
     if arguments and issubclass(class_of(container), (Mapping, list)):
-        return instance_of(arguments[-1])
+        return _part_of(container, arguments[-1])
     return UNKNOWN

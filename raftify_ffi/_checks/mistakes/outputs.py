@@ -42,7 +42,7 @@ def is_logging(call: ast.expr, scope: Scope) -> bool:
     return call.func.attr in _LOGGING_METHODS and not is_other_function
 
 
-def global_written_by(statement: ast.AST, scope: Scope) -> Any:
+def global_written_by(statement: ast.AST, scope: Scope, *, accepts_callable: bool) -> Any:
     """Returns the object outside the state that a statement such as `TIMES[name].append(…)` changes, or None."""
     node: ast.expr
     match statement:
@@ -55,7 +55,7 @@ def global_written_by(statement: ast.AST, scope: Scope) -> Any:
         case _:
             return None
 
-    while not _is_global_data(found := scope.resolve(node), scope):
+    while not _is_global_data(found := scope.resolve(node), scope, accepts_callable=accepts_callable):
         match node:
             case ast.Call(func=inner) | ast.Attribute(value=inner) | ast.Subscript(value=inner):
                 node = inner
@@ -64,9 +64,9 @@ def global_written_by(statement: ast.AST, scope: Scope) -> Any:
     return found
 
 
-def _is_global_data(value: Any, scope: Scope) -> bool:
+def _is_global_data(value: Any, scope: Scope, *, accepts_callable: bool) -> bool:
     is_own_object = value is scope.receiver and not is_a(value, type)  # such as a decorator with `__call__`
-    if value is UNKNOWN or (callable(value) and not is_own_object):
+    if value is UNKNOWN or (callable(value) and not (accepts_callable and is_own_object)):
         return False
     return not is_a(value, (Instance, Bound, types.ModuleType, random.Random))
 

@@ -12,21 +12,13 @@ import msgspec
 
 from ..._replicated.codec.compare import field_names
 from ..._util.models import is_model
-from .names import Instance, Scope, class_of, is_a
+from .names import Instance, Scope, class_of, is_a, is_inferred
 from .outputs import is_logging
 from .syntax import children_of, is_variable, nodes_in
 
 #: The options of `model_dump` that add no key.
-_DUMP_OPTIONS: Final = {
-    "exclude",
-    "exclude_defaults",
-    "exclude_none",
-    "exclude_unset",
-    "include",
-    "mode",
-    "round_trip",
-    "warnings",
-}
+_PLAIN_DUMP_OPTIONS: Final = {"exclude", "exclude_defaults", "exclude_none", "exclude_unset", "include", "mode"}
+_DUMP_OPTIONS: Final = {*_PLAIN_DUMP_OPTIONS, "round_trip", "warnings"}
 _DUMP_METHODS: Final = ("dict", "model_dump", "model_dump_json")
 #: The methods that add no key to their own dict.
 _READING_METHODS: Final = ("copy", "get", "items", "keys", "pop", "values")
@@ -64,7 +56,7 @@ class PassedFields:
         self, scope: Scope, tree: ast.FunctionDef | ast.Lambda, nodes: list[ast.AST], passed: dict[str, Any]
     ) -> None:
         """`nodes` lists every node in the function, and `passed` has what is known of its arguments."""
-        self._passed = passed
+        self._passed = dict(passed)
         self._scope = scope
         self._tree = tree
         self._nodes = nodes
@@ -145,6 +137,45 @@ class PassedFields:
         # A class without fields, such as `BaseModel`, stands for its subclasses.
         return cls if is_a(cls, type) and field_names(cls) else None
 
+    # ---- what a call shows by itself ---------------------------------------------------------------------------------
+
+    def shown_by_keywords(self, call: ast.Call) -> Fields:
+        """Like `of_keywords`, but reads only literals and plain dumps within the call, and follows no variable."""
+        return _merged(
+            self._shown_by(one.value) if one.arg is None else {one.arg: Passed.OBJECT} for one in call.keywords
+        )
+
+    def shown_by_validation(self, call: ast.Call) -> Fields:
+        if not call.args:
+            return None
+
+        source = self._declared_model(call.args[0])
+        if source is None:
+            return self._shown_by(call.args[0])
+        return dict.fromkeys((*source.model_fields, *dir(source)), Passed.OBJECT)
+
+    def _shown_by(self, node: ast.expr) -> Fields:
+        match node:
+            case ast.Dict(keys=keys, values=values):
+                return _merged(
+                    self._shown_by(value) if key is None else _entry(key, value) for key, value in zip(keys, values)
+                )
+            case ast.BinOp(left=left, op=ast.BitOr(), right=right):
+                return _merged([self._shown_by(left), self._shown_by(right)])
+            case ast.Call(func=ast.Attribute(value=record, attr="model_dump"), keywords=options):
+                source = self._declared_model(record)
+                is_plain = all(one.arg in _PLAIN_DUMP_OPTIONS for one in options)
+                if is_plain and source and is_of_pydantic(source.model_dump) and _dumps_by_name(source, "model_dump"):
+                    return dict.fromkeys((*source.model_fields, *source.model_computed_fields), Passed.DUMP)
+        return None
+
+    def _declared_model(self, node: ast.expr) -> Any:
+        """Unlike `record_class_of`, it takes `BaseModel` for a model without fields, if no subclass is known."""
+        value = self._scope.resolve(node)
+        if is_inferred(value) or not is_model(class_of(value)):
+            return None
+        return self.record_class_of(node) or class_of(value)
+
     # ---- dicts -------------------------------------------------------------------------------------------------------
 
     def of_dict(self, node: ast.expr) -> Fields:
@@ -206,6 +237,7 @@ class PassedFields:
         if not isinstance(target, ast.Name):
             return
 
+        self._passed.pop(target.id, None)
         fields = None if value is None else self.of_dict(value)
         if fields is not None and self._has_other_name(target.id, self.parent_of(target)):
             fields = None
@@ -336,6 +368,10 @@ class PassedFields:
 def is_of_model_library(function: Any) -> bool:
     """Returns whether the application has not overridden this method of a model."""
     return bool(function.__module__.partition(".")[0] in ("pydantic", "sqlmodel"))
+
+
+def is_of_pydantic(function: Any) -> bool:
+    return bool(function.__module__.startswith("pydantic."))
 
 
 def _dumped(cls: Any, method: str, options: list[ast.keyword]) -> Fields:

@@ -200,7 +200,7 @@ def test_a_model_may_fill_in_the_field_itself(load: Load, hook: str, count: int)
 )
 def test_a_helper_replaces_a_default_only_if_it_always_sets_it(load: Load, helper: str, count: int) -> None:
     edit = {"    @command": f"    def _add(self, note, id):\n        {helper}\n    @command"}
-    assert len(problems_in(load, NOTES, "self._add(Note(), id)", edit)) == count
+    assert len(problems_in(load, NOTES, f"{DUMP}self._add(Note(**fields), id)", edit)) == count
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,86 @@ def test_a_helper_replaces_a_default_only_if_it_always_sets_it(load: Load, helpe
 )
 def test_a_default_that_is_used_despite_its_replacement_gets_a_warning(load: Load, body: str) -> None:
     edit = {"class Note(Draft):": "class Note(Draft):\n    @property\n    def label(self): return str(self.id)"}
-    assert len(problems_in(load, NOTES, f"made = Note()\n{body}", edit)) == 1
+    assert len(problems_in(load, NOTES, f"{DUMP}made = Note(**fields)\n{body}", edit)) == 1
+
+
+@pytest.mark.parametrize(
+    ("body", "member"),
+    [
+        ("made = Note()\nmade.id = id", AFTER + "self.title = str(self.id)"),
+        ("made = Note.model_construct()\nself.text = str(made.__dict__)\nmade.id = id", ""),
+        ("made = Note(**draft.model_dump())\nself.notes.append(made)\nassert maybe\nmade.id = id", ""),
+        ("made = Card()\nself.cards.append(made)\nself.last = self.cards[-1].id\nmade.id = id", ""),
+        (
+            "made = Note()\nmade.copy_with(id)\nself.notes.append(made)",
+            "def copy_with(self, id): return self.model_copy(update={'id': id})",
+        ),
+        (
+            "made = Note()\nmade.adopt([])\nself.notes.append(made)",
+            "def adopt(self, ids):\n    for id in ids: self.id = id",
+        ),
+        ("made = Note()\nself.copy = made.model_copy(update={'id': id})\nself.last = made.id", ""),
+        ("self.note = Note().model_copy(update=self.changes())", ""),
+        ("self.note = Note()", BEFORE + "return {'id': data} if isinstance(data, str) else data"),
+        ("Note.model_validate({'title': ''} | {})", AFTER + "assert self.id.int % 2"),
+    ],
+)
+def test_a_call_that_omits_a_field_gets_a_warning_whatever_follows(load: Load, body: str, member: str) -> None:
+    edit = {
+        "BaseModel, Field": "BaseModel, Field, model_validator",
+        "class Note(Draft):": f"class Note(Draft):\n{textwrap.indent(member, '    ')}",
+    }
+    (problem,) = problems_in(load, NOTES, body, edit)
+    assert ".id, whose default factory calls uuid.uuid4()" in problem
+
+
+REPLACING = """
+def create():
+    made = Note()
+    made.id = UUID(int=1)
+class Creator:
+    def __call__(self):
+        create()
+    def create(self):
+        create()
+def create_all(creators: list[Creator]):
+    for creator in creators:
+        creator.create()
+CREATOR, CREATORS = Creator(), {"note": create}
+class Open("""
+
+
+@pytest.mark.parametrize(
+    ("body", "count"),
+    [
+        ("CREATORS[draft.title]()", 0),
+        ("return CREATORS[draft.title]", 0),
+        ("CREATOR()", 0),
+        ("create_all([CREATOR])", 0),
+        ("made = Note(**maybe.model_dump())\nmade.id = id", 0),
+        ("made = Note(**note.model_dump(exclude={'id'}))\nmade.id = id", 0),
+        ("made = Note.parse_obj({})\nmade.id = id", 0),
+        ("made = Card(**{'title': ''})\nmade.id = id", 0),
+        ("CREATOR()\ncreate()", 1),
+    ],
+)
+def test_a_replaced_default_is_accepted_only_behind_an_indirect_step(load: Load, body: str, count: int) -> None:
+    assert len(problems_in(load, NOTES, body, {"class Open(": REPLACING})) == count
+
+
+@pytest.mark.parametrize(
+    ("body", "helper"),
+    [
+        ("create(drafts[0])", "return Note(**model.model_dump())"),
+        ("create(drafts[0])", "return Note.model_validate(model, from_attributes=True)"),
+        ("create(note)", "model = Draft()\n    return Note(**model.model_dump())"),
+        ("self.note = Note(**Open(title='').model_dump())", "pass"),
+    ],
+)
+def test_a_model_that_does_not_declare_the_field_gets_a_warning(load: Load, body: str, helper: str) -> None:
+    edit = {"def stamp(": f"def create(model: BaseModel):\n    {helper}\ndef stamp("}
+    (problem,) = problems_in(load, NOTES, body, edit)
+    assert "omits Note.id" in problem
 
 
 @pytest.mark.parametrize(("argument", "count"), [("draft", 1), ("note", 0)])
@@ -267,7 +346,53 @@ def test_a_general_annotation_does_not_hide_the_method_of_a_record(load: Load, i
 
 def test_a_base_class_does_not_stand_for_one_of_several_subclasses(load: Load) -> None:
     sibling = "class Fixed(Base):\n    def touch(self):\n        self.at = 1\ndef touch_all("
-    assert problems_in(load, SESSIONS, "touch_all([Fixed()])", {"ITEM": "Base", "def touch_all(": sibling}) == []
+    edit = {"items: list[ITEM]": "item: Base", "for item in items:": "if item:", "def touch_all(": sibling}
+    assert problems_in(load, SESSIONS, "touch_all(Fixed())", edit) == []
+
+
+@pytest.mark.parametrize(
+    ("parameter", "use", "argument"),
+    [
+        ("list[Base]", "for item in items: item.touch()", "self.sessions"),
+        ("list[Stub]", "for item in items: item.touch()", "self.sessions"),
+        ("Base | None", "items.touch()", "self.sessions[0]"),
+        ("'Base'", "items.touch()", "self.sessions[0]"),
+        ("dict[int, Base]", "items[0].touch()", "dict(enumerate(self.sessions))"),
+        ("dict[int, Base]", "for item in items.values(): item.touch()", "dict(enumerate(self.sessions))"),
+        ("dict[int, Base]", "for _, item in items.items(): item.touch()", "dict(enumerate(self.sessions))"),
+        ("Group", "for _, item in enumerate(items.members): item.touch()", "Group(self.sessions)"),
+        ("Group", "for item in items.row: item.touch()", "Group([], tuple(self.sessions))"),
+        ("Group | None", "for item in items.members: item.touch()", "Group(self.sessions)"),
+    ],
+)
+def test_an_annotation_does_not_hide_the_override_of_a_record(
+    load: Load, parameter: str, use: str, argument: str
+) -> None:
+    classes = (
+        "class Stub:\n    def touch(self): pass\n"
+        "@dataclass\nclass Group:\n    members: list[Base]\n    row: tuple[Base, ...] = ()\n"
+    )
+    edit = {
+        "    at: float = 0\n": "    at: float = 0\n    def touch(self): pass\n",
+        "def touch_all(": f"{classes}def touch_all(",
+        "list[ITEM]": parameter,
+        "for item in items:\n        item.touch()": use,
+    }
+    (problem,) = problems_in(load, SESSIONS, f"touch_all({argument})", edit)
+    assert "Desk.run calls time.time()" in problem
+
+
+def test_a_second_subclass_does_not_hide_the_method_of_a_record(load: Load) -> None:
+    sibling = "class Fixed(Base):\n    def touch(self):\n        self.at = 1\ndef touch_all("
+    (problem,) = problems_in(load, SESSIONS, "touch_all(self.sessions)", {"ITEM": "Base", "def touch_all(": sibling})
+    assert "Desk.run calls time.time()" in problem
+
+
+def test_a_handler_does_not_hide_the_method_of_a_record(load: Load) -> None:
+    guests = "class Guest:\n    def touch(self): pass\nGUESTS = {'ann': Guest()}\ndef touch_all("
+    body = "GUESTS.get(self.name, self.sessions[0]).touch()"
+    (problem,) = problems_in(load, SESSIONS, body, {"ITEM": "Base", "def touch_all(": guests})
+    assert "Desk.run calls time.time()" in problem
 
 
 def test_the_search_runs_no_descriptor_of_a_record(load: Load) -> None:
@@ -276,7 +401,7 @@ def test_the_search_runs_no_descriptor_of_a_record(load: Load) -> None:
         "@dataclass\nclass Stamped:\n    at: float = dataclasses.field(default_factory=time.time)\n    label = Label()\n"
         "def touch_all("
     )
-    body = "made = Stamped()\nlabel = made.label\nmade.at = 1\ntouch_all(self.sessions)"
+    body = "made = Stamped(**{})\nlabel = made.label\nmade.at = 1\ntouch_all(self.sessions)"
     (problem,) = problems_in(load, SESSIONS, body, {"ITEM": "Session", "def touch_all(": stamped})
     assert "Desk.run calls time.time()" in problem
 
@@ -424,6 +549,12 @@ def test_a_handler_that_reads_the_clock_gets_a_warning(load: Load, body: str) ->
 )
 def test_a_handler_that_cannot_read_the_clock_gets_no_warning(load: Load, body: str) -> None:
     assert problems_in(load, HANDLERS, body) == []
+
+
+def test_a_duration_that_an_ordinary_method_of_a_callable_keeps_gets_a_warning(load: Load) -> None:
+    edit = {"measured_pay, ": "    def tick(self):\n        self.seconds = time.time() - 1\nmeasured_pay, "}
+    (problem,) = problems_in(load, HANDLERS, "measured_pay.tick()\nself.at = measured_pay.seconds", edit)
+    assert "Desk.run calls time.time()" in problem
 
 
 def test_a_handler_is_found_among_many_records_of_its_class(load: Load) -> None:
