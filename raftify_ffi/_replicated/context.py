@@ -170,15 +170,16 @@ def _forget_forking_thread() -> None:
 after_fork_in_child(_forget_forking_thread)
 
 
-def running_format() -> int:
-    """Returns the library format for tables, and for objects without a node, which do not know a cluster's format.
-
-    It is that of the running command or activation. Outside one, it is the newest, unless the thread may be working for a
-    command.
-    """
+def command_format() -> int:
+    """Returns the library format of the command or activation that this thread runs, or may be working for, or else 0."""
     if RUNNING.format:
         return RUNNING.format
-    return APPLICATION_THREAD_FORMAT if may_work_for_command() else NEWEST_FORMAT
+    return APPLICATION_THREAD_FORMAT if may_work_for_command() else 0
+
+
+def running_format() -> int:
+    """Returns the library format for tables, and for objects without a node, which do not know a cluster's format."""
+    return command_format() or NEWEST_FORMAT
 
 
 def may_work_for_command() -> bool:
@@ -258,7 +259,7 @@ class MomentAlone(Moment):
             self.index, self.now, self._entry = self.index + 1, max(self.now, time.time()), b""
             before, RUNNING.moment = RUNNING.moment, self
             try:
-                return in_format(running_format(), state.__raftify_call__, function, arguments, named)
+                return in_format(command_format(), state.__raftify_call__, function, arguments, named)
             finally:
                 self._entry, RUNNING.moment = None, before
 

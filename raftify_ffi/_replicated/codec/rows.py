@@ -25,7 +25,10 @@ from .zones import MissingZone, decode_if_zoned, decode_with_zones, has_named_zo
 
 
 def keeps_zones() -> bool:
-    """Whether a row that this thread stores now keeps its named zones."""
+    """Whether a row that this thread stores now keeps its named zones.
+
+    Outside a node's command it does not, because an entry of an older format may read that row or copy it into the state.
+    """
     return RUNNING.format >= ZONED_ROW_FORMAT
 
 

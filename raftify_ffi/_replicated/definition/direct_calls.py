@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ..._util.module_origins import is_standard
-from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone, attributes_of, in_format, running_format
+from ..context import RESERVED_ATTRIBUTE, RUNNING, MomentAlone, attributes_of, command_format, in_format
 from .interface import ALARM_HANDLER
 from .methods import ACTIVATION_VERSION
 from .transactions import NO_LIMIT, run_unchecked
@@ -60,7 +60,7 @@ def _wrapper_of(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
 
         call = functools.partial(function, state, *arguments, **named)
         if name not in _CONSTRUCTORS:
-            return in_format(running_format(), run_transaction, state, call)
+            return in_format(command_format(), run_transaction, state, call)
         return run_transaction(state, call)
 
     def run_transaction(state: Any, call: Callable[[], Any]) -> Any:

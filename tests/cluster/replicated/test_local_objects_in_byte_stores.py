@@ -7,7 +7,7 @@ import pytest
 
 from raftify_ffi import Raft
 from support.harness import free_addrs, quick_config
-from support.state_machines.local_objects import IN_FORMAT_8, IN_FORMAT_9, outcomes
+from support.state_machines.local_objects import IN_DIRECT_CALL, IN_FORMAT_8, outcomes
 
 
 class Store:
@@ -34,9 +34,9 @@ async def test_only_the_methods_of_the_store_have_the_outcomes_of_format_8(cls, 
     (addr,) = free_addrs(1)
     async with Raft.build(1, addr, cls(), quick_config(tmp_path), peers={1: addr}) as raft:
         assert json.loads(await raft.propose(b"run")) == IN_FORMAT_8
-        assert outcomes() == IN_FORMAT_9
+        assert outcomes() == IN_DIRECT_CALL
         await raft.snapshot()
 
     async with Raft.build(1, addr, cls(), quick_config(tmp_path), peers={1: addr}) as raft:
         assert await raft.read(lambda store: store.restored) == IN_FORMAT_8
-        assert outcomes() == IN_FORMAT_9
+        assert outcomes() == IN_DIRECT_CALL

@@ -13,7 +13,7 @@ from raftify_ffi import Raft, Replicated, Table, command, query
 from raftify_ffi.testing import check
 from support.harness import free_addrs, quick_config
 from support.replicated.replica import Replica
-from support.state_machines.local_objects import IN_FORMAT_8, IN_FORMAT_9, outcomes
+from support.state_machines.local_objects import IN_DIRECT_CALL, IN_FORMAT_8, outcomes
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 
@@ -84,7 +84,7 @@ class Totals(Replicated):
 @pytest.mark.parametrize("format", [8, 9])
 def test_a_commands_child_process_has_the_outcomes_of_format_8(method, format):
     assert Replica(Host, format=format).call(Host.run, method) == IN_FORMAT_8
-    assert outcomes() == IN_FORMAT_9
+    assert outcomes() == IN_DIRECT_CALL
 
 
 @pytest.mark.parametrize("method", ["fork", "os.fork"])

@@ -12,7 +12,7 @@ from raftify_ffi import Datastore, Replicated, Table, command
 from support.polling import TIMEOUT
 from support.replicated.datastores import Pair
 from support.replicated.replica import Replica
-from support.state_machines.local_objects import USES, Scratch, outcome
+from support.state_machines.local_objects import IN_DIRECT_CALL, USES, Scratch, outcome
 
 each_use = pytest.mark.parametrize("name", USES)
 
@@ -74,12 +74,11 @@ def test_a_direct_call_has_the_newest_format_while_another_thread_runs_an_older_
             has_started.set()
             may_end.wait(TIMEOUT)
 
-    _, _, in_format_9 = USES[name]
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(lambda: Replica(Busy, format=8).call(Busy.wait))
         assert has_started.wait(TIMEOUT)
         try:
-            assert outcome(name) == in_format_9
+            assert outcome(name) == IN_DIRECT_CALL[name]
         finally:
             may_end.set()
         running.result()

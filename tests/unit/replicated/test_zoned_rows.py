@@ -2,6 +2,7 @@
 
 import io
 import zoneinfo
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -19,6 +20,7 @@ from pydantic import BaseModel
 from raftify_ffi import Replicated, Since, Table, command, on_activation
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.codec import rows, values, zones
+from raftify_ffi._replicated.context import in_format
 from raftify_ffi._replicated.versions.requested_format import activation_formats, optional_format
 from support.replicated.replica import Replica
 
@@ -183,12 +185,38 @@ def test_changing_only_the_zone_of_a_held_row_stores_it():
 
 
 @pytest.mark.parametrize("atomic", [False, True])
-def test_an_object_without_a_node_keeps_zones_but_an_initial_state_does_not(atomic):
+def test_a_direct_call_keeps_only_the_offset(atomic):
     state = shelf(datetime, SPRING, atomic=atomic)()
     state.put()
+    assert list(state.rows.entries()) == stored(filled(datetime, SPRING, format=8))
+
+
+def test_an_initial_state_keeps_only_the_offset():
+    state = shelf(datetime, SPRING)()
+    state.rows = filled(datetime, SPRING).state.rows
     assert state.rows[1].tzinfo is BERLIN
 
     assert stored(Replica(lambda: state, format=9)) == stored(filled(datetime, SPRING, format=8))
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("format", [8, 9])
+def test_a_command_that_uses_a_constant_has_the_result_of_release_0_8_0(atomic, format):
+    constant = shelf(datetime, SPRING, atomic=atomic)()
+    constant.put()
+    next_week = constant.rows[1] + timedelta(days=7)
+
+    class Diary(shelf(datetime, SPRING, atomic=atomic)):
+        @command
+        def copy(self) -> list[str]:
+            self.rows = constant.rows
+            with ThreadPoolExecutor(1) as pool:
+                from_thread = pool.submit(constant.rows.get, 1).result()
+            return [str(one.tzinfo) for one in (constant.rows[1], from_thread, next_week)]
+
+    replica = Replica(Diary, format=format)
+    assert replica.call(Diary.copy) == ["UTC+01:00"] * 3
+    assert stored(replica) == stored(filled(datetime, SPRING, format=8))
 
 
 def remove_zone(monkeypatch, missing):
@@ -281,7 +309,7 @@ def test_reading_a_complete_row_with_a_zone_does_not_fill_in_defaults(monkeypatc
             self.rows[1] = Visit({SPRING: "come"}, "late")
 
     visits = Visits()
-    visits.add()
+    in_format(9, visits.add)
     monkeypatch.setattr(rows, "fill", None)
     assert repr(visits.rows[1]) == repr(Visit({SPRING: "come"}, "late"))
 
