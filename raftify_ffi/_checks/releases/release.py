@@ -18,6 +18,7 @@ from .source_digests import SourceDigests
 MAX_ANNOUNCED_BYTES: Final = 16 << 10
 #: The room that a fingerprint leaves for the ids of the release and of its source.
 _MIN_DETAILS_BYTES: Final = 160
+_MAX_ANNOUNCED_CODE_BYTES: Final = MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES
 #: Every chunk of an archive repeats the announcement.
 _MAX_ANNOUNCED_SOURCE_BYTES: Final = 4 << 10
 
@@ -139,10 +140,10 @@ class Announcement(msgspec.Struct):
     start: Start = Start.UNCHECKED
 
     def encode(self, accept_code: str) -> str:
-        code = replace(self.release.code, accepted=accept_code)
-        code = code.within(MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES)
+        whole_code = replace(self.release.code, accepted=accept_code)
+        code = whole_code.within(_MAX_ANNOUNCED_CODE_BYTES)
 
-        room = MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES - code.announced_bytes
+        room = _MAX_ANNOUNCED_CODE_BYTES - code.announced_bytes
         step = self.release.step
         step_bytes = len(msgspec.json.encode({"step": step}))
         if step_bytes <= room:
@@ -151,8 +152,19 @@ class Announcement(msgspec.Struct):
             step = None
 
         source = self.release.source.within(min(room, _MAX_ANNOUNCED_SOURCE_BYTES))
+
+        # The forms for older Pythons get only the room that is left, so that they displace nothing.
+        if len(self._encode(code, source, step)) > MAX_ANNOUNCED_BYTES:
+            source = replace(source, before_python_3_15=None)
+
+        is_code_short = whole_code.announced_bytes <= _MAX_ANNOUNCED_CODE_BYTES
+        if is_code_short and len(self._encode(whole_code, source, step)) <= MAX_ANNOUNCED_BYTES:
+            code = whole_code
+        return self._encode(code, source, step).decode()
+
+    def _encode(self, code: Fingerprint, source: SourceDigests, step: Step | None) -> bytes:
         details = _Details(self.release.id, self.start, source, self.release.stable_code, step)
-        return msgspec.json.encode([*code.to_array(), details]).decode()
+        return msgspec.json.encode([*code.to_array(), details])
 
     @classmethod
     def decode(cls, text: str) -> Announcement | None:

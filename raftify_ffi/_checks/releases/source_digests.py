@@ -133,9 +133,13 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
     def within(self, max_bytes: int) -> SourceDigests:
         """Returns a short form whose JSON has at most this length, but at least the id.
 
-        The room goes first to the queries, then to the modules, and then to their statements.
+        The room goes first to the queries, then to the modules, and then to their statements. `before_python_3_15` does
+        not count, so that the rest has as much room as in release 0.8.0.
         """
-        short = replace(self, modules={}, unknown_reason="")
+        return replace(self._within(max_bytes), before_python_3_15=self.before_python_3_15)
+
+    def _within(self, max_bytes: int) -> SourceDigests:
+        short = replace(self, modules={}, unknown_reason="", before_python_3_15=None)
         room = max_bytes - _size(short) - len(',"modules":{}')
         if room < 0:
             short = SourceDigests(self.id, self.without_queries, self.queries)

@@ -10,6 +10,7 @@ from unittest import mock
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from raftify_ffi import WrongDirectory
 from raftify_ffi._checks.releases.comparison import Comparison
@@ -20,6 +21,7 @@ from raftify_ffi._checks.releases.policy import Action, Likeness, Occasion, Pair
 from raftify_ffi._checks.releases.record import Record, read_record
 from raftify_ffi._checks.releases.refusals import check_directory, conflict_with_member
 from raftify_ffi._checks.releases.release import MAX_ANNOUNCED_BYTES, Announcement, Release, Start, release_of
+from raftify_ffi._checks.releases.source_digests import ModuleDigests, SourceDigests
 from raftify_ffi._checks.releases.source_reader import source_digests_of
 from raftify_ffi._replicated.codec import annotations as type_analysis
 from raftify_ffi._replicated.definition.replicated import versions_of
@@ -279,6 +281,29 @@ def test_an_announcement_names_as_many_commands_as_in_release_0_8_0(count: int, 
 
     received = announced(Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12))).code.bodies(1)
     assert {name: one for name, one in received.items() if name in names} == dict.fromkeys(names[:kept], body)
+
+
+@pytest.mark.parametrize("count", [1, *range(140, 280, 4)])
+def test_the_forms_for_older_pythons_displace_nothing_from_an_announcement(count: int) -> None:
+    modules = {f"module_{number}": ModuleDigests("f" * 12) for number in range(100)}
+    source = SourceDigests("1" * 12, "2" * 12, ("3" * 8,) * 100, modules=modules)
+    older_source = SourceDigests("4" * 12, "5" * 12, ("6" * 8,) * 100)
+
+    def received(body: Body, source: SourceDigests) -> Release:
+        code = Fingerprint("python", [(1, 1, {f"Till.c_{number:03}": body for number in range(count)})], "c" * 12)
+        one = Release(code, {}, source)
+        assert len(Announcement(one).encode("")) <= MAX_ANNOUNCED_BYTES
+        return announced(one)
+
+    body = Body("a" * 12, "b" * 12)
+    plain = received(body, source)
+    both = received(body.with_older_python(Body("d" * 12, "e" * 12)), replace(source, before_python_3_15=older_source))
+
+    assert replace(both.source, before_python_3_15=None) == plain.source
+    assert both.code.within(MAX_ANNOUNCED_BYTES) == plain.code
+    if count == 1:
+        assert both.source.before_python_3_15 == older_source
+        assert both.code.bodies(1)["Till.c_000"].before_python_3_15 is not None
 
 
 def test_entries_that_a_refused_node_has_stored_never_count_as_its_own(load: Load, tmp_path: Path) -> None:

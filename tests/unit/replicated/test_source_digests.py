@@ -249,7 +249,7 @@ def test_a_short_form_fits_and_names_no_wrong_edit(old: SourceDigests, tmp_path:
     edits = set()
     for limit in range(30, 2000, 7):
         short = old.within(limit)
-        assert len(msgspec.json.encode(short)) <= limit
+        assert len(msgspec.json.encode(msgspec.structs.replace(short, before_python_3_15=None))) <= limit
         assert short.change_from(old) is SourceChange.SAME
         edits.update(new.edits_from(short), short.edits_from(new))
     assert edits == {"the source was edited", "the module `outlet.rules` was edited", "`outlet.rules.FEE` was edited"}

@@ -172,12 +172,9 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         return len(msgspec.json.encode(self.to_array()))
 
     def within(self, max_bytes: int) -> Fingerprint:
-        """Returns a fingerprint with at most these `announced_bytes`. It first omits the hashes for older Pythons, then
-        the more precise hashes, and then lets the commands that do not fit share one entry.
+        """Returns a fingerprint with at most these `announced_bytes`, and without the hashes for older Pythons. It first
+        omits the more precise hashes, and then lets the commands that do not fit share one entry.
         """
-        if self.announced_bytes <= max_bytes:
-            return self
-
         fingerprint = self._with_each_body(before_python_3_15=None)
         if fingerprint.announced_bytes > max_bytes:
             fingerprint = fingerprint._with_each_body(by_version=())
