@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
+import msgspec
 import pydantic
 from pydantic import BaseModel, Field, PositiveInt
 
@@ -107,7 +108,9 @@ def show(replica: Replica, method: Any, *arguments: Any) -> None:
 
 
 async def main() -> None:
-    print(hash_of(versions_of(Hall)[1]).hex(), fingerprint_of(versions_of(Hall)), requested_format(Hall))
+    code = fingerprint_of(versions_of(Hall))
+    announced = msgspec.json.encode(code.to_array() if hasattr(code, "to_array") else code)  # 0.8.0 lacks that method
+    print(hash_of(versions_of(Hall)[1]).hex(), announced.decode(), requested_format(Hall))
     for format in (1, 2, 7):
         replica = Replica(Hall, format=format)
         show(replica, Hall.book, Seat(row=1), -1)
