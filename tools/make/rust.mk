@@ -9,9 +9,10 @@ if_installed = $(if $(filter true,$(CI)),,cargo $(1) --version >/dev/null 2>&1 |
 rust-fmt: $(TOOLS) ## step: check the formatting of the Rust code
 	@$(call if_installed,fmt,rustfmt) cargo fmt --all --check
 
-# Clippy versions differ in their warnings, so warnings are errors only with this version.
+# Clippy versions differ in their warnings, so warnings are errors only with this version. Other targets must not start
+# rustc for this: `make sanitize` runs `make install` with the sanitizer preloaded, which makes rustc hang.
 CLIPPY := 1.100.1
-DENY := $(if $(findstring $(CLIPPY),$(shell rustc --version 2>/dev/null)),-D warnings)
+DENY = $(if $(findstring $(CLIPPY),$(shell rustc --version 2>/dev/null)),-D warnings)
 
 rust-lint: $(TOOLS) ## step: run clippy with warnings as errors
 	@$(call if_installed,clippy,clippy) cargo clippy $(RUST) --all-targets -- $(DENY)
