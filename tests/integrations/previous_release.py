@@ -35,7 +35,7 @@ TESTS = [
     "system/node/test_reconfigure.py::test_a_signal_makes_a_program_read_its_settings_again",
     "system/replicated/test_objects_format.py::test_the_program_of_the_guide_runs_as_it_is_shown",
     "system/sql/test_sqlite_nodes.py::test_the_blocks_of_the_page_work",
-    "system/testing/test_testing_plugin.py::test_the_programs_of_the_page_run_as_written",
+    "system/testing/test_testing_plugin.py::test_the_programs_of_the_pages_run_as_written",
     "unit/replicated/test_objects_format.py",
     "unit/replicated/test_table.py::test_the_example_of_the_guide_works",
     "unit/sql/test_sqlite_nodes.py::test_the_table_rebuild_of_the_page_keeps_child_rows",
@@ -51,10 +51,10 @@ OPTIONS = [
 #: stay as they are.
 CORRECTIONS = {
     # A later release may know more library formats.
-    "format 9; this release supports up to 8": (
+    "format 10; this release supports up to 9": (
         f"format {NEWEST_FORMAT + 1}; this release supports up to {NEWEST_FORMAT}"
     ),
-    '["raftify", 9, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
+    '["raftify", 10, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
 }
 
 

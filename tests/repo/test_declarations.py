@@ -146,11 +146,12 @@ def test_the_header_names_the_release_that_added_each_function() -> None:
         "0.6.0": "52cb4bf",
         "0.7.0": "4cbfbb0",
         "0.8.0": "af2421d",
+        "0.9.0": "afa13a8",
     }
     recorded = {name: (ROOT / f"tests/data/interface/{commit}.h").read_text() for name, commit in releases.items()}
     header = (ROOT / "include/raftify.h").read_text()
     functions = re.findall(r"/\*\*((?:(?!\*/).)*)\*/\n[\w *]*\b(raftify_\w+\()", header, re.DOTALL)
     assert len(functions) > 100
     for comment, function in functions:
-        first = next((name for name, text in recorded.items() if function in text), "0.9.0")
+        first = next((name for name, text in recorded.items() if function in text), "0.10.0")
         assert re.search(rf"Since:[\s*]+{first}", comment), function

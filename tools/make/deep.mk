@@ -137,7 +137,7 @@ test-upstream: $(TOOLS) ## deep: regenerate tests/data/upstream with the raftify
 # The releases whose nodes and clients interoperate with the current code, oldest first. Each is built once, and they share
 # compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
 # sources the current time.
-OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1 8c29328 52cb4bf 4cbfbb0 af2421d
+OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1 8c29328 52cb4bf 4cbfbb0 af2421d afa13a8
 # As in the development build, only checksums and compression are optimised.
 OLDER_PROFILE := --config profile.dev.opt-level=0 --config profile.dev.debug=0 \
 	$(foreach crate,crc-fast crc32c lz4_flex memchr xxhash-rust,--config profile.dev.package.$(crate).opt-level=2)

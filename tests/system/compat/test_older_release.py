@@ -38,6 +38,7 @@ LIBRARY_FORMATS = {
     "52cb4bf": 6,
     "4cbfbb0": 7,
     "af2421d": 8,
+    "afa13a8": 9,
 }
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 

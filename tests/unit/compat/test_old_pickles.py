@@ -13,7 +13,7 @@ from support.locations import DATA
 
 pytestmark = pytest.mark.smoke
 
-RELEASES = ["5ebaf16", "f1f01b3", "57dec56", "9f031a1", "8c29328", "52cb4bf", "4cbfbb0", "af2421d"]
+RELEASES = ["5ebaf16", "f1f01b3", "57dec56", "9f031a1", "8c29328", "52cb4bf", "4cbfbb0", "af2421d", "afa13a8"]
 BEFORE_0_5_0 = ["6caa62d", *RELEASES[:4]]
 RECORDED = DATA / "pickles-5ebaf16.txt"
 PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
