@@ -60,6 +60,7 @@ class NativeStatus(Struct):
     commit_index: int
     applied_index: int
     snapshot_index: int
+    last_index: int
     #: The last index that was in the log at startup.
     held_index: int
     voters: list[int]

@@ -80,6 +80,13 @@ DOWNTIME_PREFIX: Final = "downtime-"
 _CHANGED_CODE_POLICIES: Final = ("report", "refuse")
 
 
+class DefaultPolicy(str):
+    """The type of the default of `changed_code`, because an explicit `"refuse"` is stricter."""
+
+
+_REFUSE_BY_DEFAULT: Final = DefaultPolicy("refuse")
+
+
 @explains_unknown_names
 class Config:
     """The settings of a node.
@@ -144,12 +151,13 @@ class Config:
         terminate_on_remove: Whether the node stops when it is removed from the cluster.
         replace_lost_voters: How long a voter may be silent before the leader removes it, and promotes an up-to-date
             learner in its place. Use the same value on every node.
-        shutdown_snapshot_timeout: How long a graceful stop may take for the snapshot of a `Replicated` store. 0 skips
-            the snapshot.
-        changed_code: What to do about a new release of a `Replicated` class. With `"refuse"`, the node does not
-            start if it finds an unmarked change of a command, or replays its log to another state. It is held
-            back if its state differs from a majority on the previous release. With `"report"`, it runs, and a
-            difference fails `health`.
+        shutdown_snapshot_timeout: How long a graceful stop may take for the snapshot of a class, or of an in-memory
+            store of bytes. 0 skips the snapshot.
+        changed_code: What to do about a new release of a `Replicated` class. With `"refuse"`, an unmarked change of a
+            command starts only after all nodes have stopped gracefully. A node also does not start if it replays its
+            log to another state, and is held back if its state differs from a majority on the previous release. With
+            `"report"`, it runs, and a difference fails `health`. By default, code whose source is unknown or cannot
+            be inspected is only reported. Pass `"refuse"` explicitly to refuse that too.
         accept_code: The hash from such an error or report. It allows an unmarked refactoring, whose behaviour is
             still checked. With the prefix `downtime-`, the commands may behave differently, so the releases must
             not apply the same entries. The error of a differing replay has its own hash, which keeps the new state.
@@ -209,7 +217,7 @@ class Config:
         max_reply_bytes: Size | None = None,
         max_buffer_bytes: Size | None = None,
         disk_reserve: Size | None = None,
-        changed_code: str = "report",
+        changed_code: str = _REFUSE_BY_DEFAULT,
         accept_code: str | None = None,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):

@@ -25,7 +25,7 @@ class Comparison:
     def __init__(
         self, pair: Pair, active: int, replayed: Collection[int] = (), occasion: Occasion = Occasion.START
     ) -> None:
-        self._pair = pair
+        self.pair = pair
         self._occasion = occasion
         self._old = pair.other
         self._new = new = pair.mine
@@ -40,7 +40,7 @@ class Comparison:
         self.of_code = [*dict.fromkeys(self._commands()), *self._activations()]
 
     def problems(self) -> list[Change]:
-        is_accepted = self._pair.action(self._occasion, self._pair.verdict_without_marker) is Action.ALLOW
+        is_accepted = self.pair.action(self._occasion, self.pair.verdict_without_marker) is Action.ALLOW
         problems = self.of_schema + ([] if is_accepted else self.of_code)
         needs_version = len(problems) > len(list(self._lost_migrations()))
         if needs_version and self._newest == self._active:
@@ -92,10 +92,10 @@ class Comparison:
 
     def _commands(self) -> Iterator[Change]:
         following = self._active + 1
-        may_be_older = self._occasion is Occasion.JOIN or self._pair.returns_by_checked_steps
-        verdicts = self._pair.by_markers(self._active, may_be_older=may_be_older)
+        may_be_older = self._occasion is Occasion.JOIN or self.pair.returns_by_checked_steps
+        verdicts = self.pair.by_markers(self._active, may_be_older=may_be_older)
         shared = self._new.code.shared_commands(self._old.code, self._active)
-        for name in self._pair.refused(self._occasion, verdicts):
+        for name in self.pair.refused(self._occasion, verdicts):
             earlier = shared[name][0].changed
             marker = f"`@command(changed={(*earlier, following) if earlier else following})`"
             condition = f"`self.raft.version >= {following}`"
@@ -116,7 +116,7 @@ class Comparison:
         new = self._new.code
         hook = f"`@on_activation({self._active + 1})`"
         for version in sorted({*range(2, self._active + 1), *self._replayed}):
-            for name in self._pair.activation(version):
+            for name in self.pair.activation(version):
                 if name not in old.bodies(version):
                     yield Change(f"`{name}` was added, but version {version} is already active", f"write {hook}")
                 elif name not in new.bodies(version):

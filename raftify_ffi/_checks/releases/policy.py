@@ -37,9 +37,11 @@ class Verdict(enum.Enum):
     ADAPTED = enum.auto()
     #: The user has declared that the releases behave alike.
     ACCEPTED = enum.auto()
-    #: The user has declared that either may follow the other, but must not apply the same entries.
+    #: Either may follow the other, but they must not apply the same entries.
     DOWNTIME = enum.auto()
     UNMARKED = enum.auto()
+    #: Like `UNMARKED`, but a release could not be inspected completely, and the policy is not strict.
+    UNINSPECTED = enum.auto()
     #: The hashes cannot tell, for example because it cannot be inspected.
     UNKNOWN = enum.auto()
 
@@ -104,6 +106,7 @@ _TABLE: Final = {
         Verdict.REVISED: _REFUSE_OR_REPORT,
         Verdict.DOWNTIME: _REFUSE_OR_REPORT,
         Verdict.UNMARKED: _REFUSE_OR_REPORT,
+        Verdict.UNINSPECTED: _REPORT,
     },
     Occasion.JOIN: {
         Verdict.ADAPTED: _REFUSE_OR_ALLOW,
@@ -118,6 +121,7 @@ _TABLE: Final = {
         Verdict.REVISED: _NOTICE_OR_REPORT,
         Verdict.DOWNTIME: _REPORT,
         Verdict.UNMARKED: _REPORT,
+        Verdict.UNINSPECTED: _REPORT,
     },
     Occasion.NEXT_VERSION: {
         Verdict.MARKED: _NOTICE,
@@ -126,6 +130,7 @@ _TABLE: Final = {
         Verdict.REVISED: _NOTICE_OR_REPORT,
         Verdict.DOWNTIME: _NOTICE_OR_REPORT,
         Verdict.UNMARKED: _NOTICE_OR_REPORT,
+        Verdict.UNINSPECTED: _REPORT,
     },
     Occasion.ACTIVATION: {
         Verdict.REVISED: _REFUSE_OR_ALLOW,
@@ -144,6 +149,10 @@ _TABLE: Final = {
         Verdict.UNMARKED: _REFUSE_OR_ALLOW,
     },
 }
+
+_REPLAYS: Final = (Occasion.REPLAY, Occasion.DIFFERING_REPLAY)
+#: The occasions on which a refusal keeps a node from starting.
+_STARTS: Final = (Occasion.START, Occasion.JOIN, *_REPLAYS)
 
 
 def action_for(occasion: Occasion, verdict: Verdict, *, refuses: bool) -> Action:
@@ -170,6 +179,12 @@ class Policy:
     accepted: Collection[str] = ()
     #: The ids of the fingerprints and sources from which each step to here was checked or accepted.
     compatible: Collection[str] = ()
+    #: Whether it also refuses a difference that the source does not show to be an edit.
+    is_strict: bool = True
+    #: Whether this release has already replayed the log of earlier ones under `"report"`.
+    has_replayed_unchecked: bool = False
+    #: The id of the release that this one replaces with downtime, although no `accept_code` says so.
+    switches_from: str = ""
 
     @property
     def holds_back_canary(self) -> bool:
@@ -198,6 +213,10 @@ class Pair:
         self.source_hash = short_hash(["source", *sorted(map(_source_id, (mine, other)))])
 
         declared = self._declaration()
+        #: Whether the pair needs downtime without an `accept_code`.
+        self.is_automatic_switch = declared is Verdict.UNMARKED and other.id == policy.switches_from
+        if self.is_automatic_switch:
+            declared = Verdict.DOWNTIME
         self.is_accepted = declared is Verdict.ACCEPTED
         self.needs_downtime = declared is Verdict.DOWNTIME
         #: The verdict on a difference that no marker can declare.
@@ -253,7 +272,7 @@ class Pair:
         for name, verdict in verdicts.items():
             if self.is_accepted and verdict not in (Verdict.SAME, Verdict.UNKNOWN):
                 verdicts[name] = Verdict.ACCEPTED
-            elif self.needs_downtime and verdict in (Verdict.ADAPTED, Verdict.UNMARKED):
+            elif self.needs_downtime and verdict in (Verdict.ADAPTED, Verdict.UNMARKED, Verdict.UNINSPECTED):
                 verdicts[name] = Verdict.DOWNTIME
         return verdicts
 
@@ -279,6 +298,8 @@ class Pair:
         is_for_new_version = newest_used > min(code.newest, other.newest)
         if is_marked:
             return Verdict.MARKED if is_for_new_version else Verdict.REVISED
+        if (mine.is_unknown or theirs.is_unknown) and not self._policy.is_strict:
+            return Verdict.UNINSPECTED
         return Verdict.ADAPTED if is_for_new_version else Verdict.UNMARKED
 
     def _is_unedited(self, name: str, body: Body) -> bool:
@@ -314,7 +335,12 @@ class Pair:
     def is_checked_step(self) -> bool:
         """Whether a node that has made this step knows that it was marked, accepted or harmless."""
         is_unchanged = self.has_same_commands or self.mine.code.id == self.other.code.id
-        return not self.needs_downtime and (self._policy.refuses or self.is_accepted or is_unchanged)
+        is_checked = self.refuses_at(Occasion.START) and not self._has_uninspected_change()
+        return not self.needs_downtime and (is_checked or self.is_accepted or is_unchanged)
+
+    def _has_uninspected_change(self) -> bool:
+        verdicts = (self.by_markers(version, may_be_older=False) for version in self.mine.schemas)
+        return any(Verdict.UNINSPECTED in one.values() for one in verdicts)
 
     @property
     def follows_by_checked_steps(self) -> bool:
@@ -331,8 +357,20 @@ class Pair:
 
     # ---- actions -----------------------------------------------------------------------------------------------------
 
+    def refuses_at(self, occasion: Occasion) -> bool:
+        """Returns whether the pair is judged as with `"refuse"`, instead of `"report"`."""
+        policy = self._policy
+        if not policy.refuses:
+            return False
+        if policy.has_replayed_unchecked and occasion in _REPLAYS:
+            return False
+
+        if self._source_change is SourceChange.SAME and occasion in _STARTS:
+            return policy.is_strict and self.mine.code.python == self.other.code.python
+        return policy.is_strict or self._source_change is not SourceChange.UNKNOWN
+
     def action(self, occasion: Occasion, verdict: Verdict) -> Action:
-        return action_for(occasion, verdict, refuses=self._policy.refuses)
+        return action_for(occasion, verdict, refuses=self.refuses_at(occasion))
 
     def refused(self, occasion: Occasion, verdicts: dict[str, Verdict]) -> list[str]:
         return [name for name, verdict in verdicts.items() if self.action(occasion, verdict) is Action.REFUSE]
@@ -360,7 +398,7 @@ class Pair:
     def beside_member(self, active: int, *, activates_itself: bool) -> dict[str, Action]:
         """Judges what differs from a running member, now or in the next version."""
         # Only a version that the operator proposes can wait until the members agree.
-        refuses = self._policy.refuses and not activates_itself
+        refuses = self.refuses_at(Occasion.ACTIVATION) and not activates_itself
         following = self.commands(active + 1, may_be_older=True) | self.activation(active + 1)
         current = self.commands(active, may_be_older=True)
 

@@ -62,6 +62,12 @@ class _Deployments(msgspec.Struct):
     unused_upgrade: int = 0
     #: By command: how many starts in a row gave it a new hash. Starts with edited source do not count.
     new_hashes: dict[str, int] = {}
+    #: Whether `last` refuses to replay the changed commands of earlier releases.
+    refuses_replays: bool = False
+    #: The last index that was applied before the last change of release with downtime.
+    switched_at: int = 0
+    #: A member's conflicting release, which may have applied entries that this node has only stored.
+    contested: _Run | None = None
 
 
 class Contents(msgspec.Struct):
@@ -122,7 +128,14 @@ class Record:
     """The record of one run of a node. Only `save` changes the file."""
 
     def __init__(
-        self, directory: Path, contents: Contents, release: Release, *, refuses: bool, accept_code: str
+        self,
+        directory: Path,
+        contents: Contents,
+        release: Release,
+        *,
+        refuses: bool,
+        accept_code: str,
+        is_strict: bool = True,
     ) -> None:
         self.file = directory / FILE_NAME
         self._contents = contents
@@ -135,6 +148,11 @@ class Record:
         self._before_state: Contents | None = None
         #: Whether the directory has entries but no recorded release, and this one has not passed its comparison.
         self.has_unattributed_entries = False
+        #: Whether this release is not recorded until it has passed its comparison, and the version that it has read.
+        self._is_provisional = False
+        self._provisional_version = 0
+        #: As in `_Deployments`, including this start.
+        self.switched_at = deployments.switched_at
 
         if deployments.last is None and contents.runs and not deployments.is_kept:
             deployments.last = contents.runs[-1].shortened(_MAX_RUN_SOURCE_BYTES)
@@ -149,11 +167,16 @@ class Record:
         else:
             deployments.new_hashes = {}
 
-        self.policy = Policy(self._release_as_seen_here(), refuses, accept_code)
+        self.policy = Policy(self._release_as_seen_here(), refuses, accept_code, is_strict=is_strict)
         self._update_policy()
 
-        if self.last is not None and self.policy.pair(self.last).needs_downtime:
-            contents.has_switched = True
+        if self.last is not None:
+            pair = self.policy.pair(self.last)
+            contents.has_switched |= pair.needs_downtime
+            # A refusal would not undo what the same code has already served.
+            self.policy.has_replayed_unchecked = (
+                pair.has_same_commands and not is_strict and not deployments.refuses_replays
+            )
         self.start = self._kind_of_start()
 
     def _release_as_seen_here(self) -> Release:
@@ -180,6 +203,22 @@ class Record:
         if self.last is None:
             return Start.EMPTY
         return Start.SWITCHED if self._contents.has_switched else Start.ORDINARY
+
+    def switch_automatically(self) -> None:
+        """Replaces the last release as `accept_code="downtime-…"` would. Called before `begin_run`.
+
+        The file names this release only once it has passed its comparison, so a rollback until then is an ordinary start.
+        """
+        assert self.last is not None
+        self.policy.switches_from = self.last.id
+        self.policy.compatible = ()
+        self.start = Start.SWITCHED
+        self._is_provisional = True
+
+    def note_switch(self, snapshot_index: int) -> None:
+        """Called before `begin_run` if this release replaces the last one with downtime."""
+        limits = (snapshot_index, self.own_until, self.last_applied_index)
+        self.switched_at = max(self.switched_at, min(one for one in limits if one is not None))
 
     def save(self) -> None:
         """Raises `OSError`."""
@@ -247,6 +286,7 @@ class Record:
         for run in contents.runs:
             run.until = own_until if run.until is None else min(run.until, own_until)
 
+        self.end_contest(held_index)
         self._begin_comparison(own_until, snapshot_index)
         self._before_state = replace(contents, runs=list(contents.runs))
 
@@ -292,6 +332,23 @@ class Record:
     def needs_comparison(self) -> bool:
         return self._contents.awaits_comparison or self._contents.own_until is not None
 
+    @property
+    def own_until(self) -> int | None:
+        """The last index from before the comparison began. None if the last start has passed it."""
+        return self._contents.own_until
+
+    @property
+    def contested(self) -> _Run | None:
+        return self._deployments.contested
+
+    def begin_contest(self, other: Release) -> None:
+        """Records that a member's release may be applying the entries that this node stores."""
+        self._deployments.contested = _run_of(other, None)
+
+    def end_contest(self, last_index: int) -> None:
+        if self.contested is not None and self.contested.until is None:
+            self.contested.until = last_index
+
     def is_own_entry(self, index: int) -> bool:
         """Returns whether the node may apply an entry without that comparison."""
         return not self.has_unattributed_entries and index <= (self._contents.own_until or 0)
@@ -315,6 +372,11 @@ class Record:
         contents.refused_by = {}
         contents.own_until = None
         contents.has_switched = False
+        contents.deployments.contested = None
+
+        self._is_provisional = False
+        if self._provisional_version:
+            self.record_state(self._provisional_version)
 
     # ---- releases and versions ---------------------------------------------------------------------------------------
 
@@ -352,9 +414,14 @@ class Record:
 
     def record_state(self, version: int) -> None:
         """Records that this release has read a state of this version."""
+        if self._is_provisional:
+            self._provisional_version = version
+            return
         self._before_state = None
 
         deployments = self._deployments
+        deployments.refuses_replays = self.policy.refuses and not self.policy.has_replayed_unchecked
+        deployments.switched_at = self.switched_at
         if self.last is not None and self.last.id != self._release.id:
             self._record_step(self.policy.pair(self.last))
 
@@ -373,7 +440,7 @@ class Record:
         if new.code.adds_unused_upgrade(old.code):
             deployments.unused_upgrade = new.code.newest
 
-        if pair.is_accepted or pair.needs_downtime:
+        if pair.is_accepted or (pair.needs_downtime and not pair.is_automatic_switch):
             prefix = DOWNTIME_PREFIX if pair.needs_downtime else ""
             deployments.accepted_sources = _with_acceptance(deployments.accepted_sources, prefix + pair.source_hash)
 

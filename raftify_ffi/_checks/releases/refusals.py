@@ -11,9 +11,27 @@ from ..._replicated.definition.interface import Interface
 from ..._replicated.versions.schema import Change, listed
 from .comparison import Comparison
 from .hashing.code_hashes import DEFAULT_PREFIX
-from .policy import Action, Occasion, Pair, listed_commands
+from .policy import Action, Occasion, Pair, Verdict, listed_commands
 from .record import Record
 from .release import Start
+
+
+def needs_only_downtime(record: Record, version: int | None, snapshot_index: int) -> bool:
+    """Returns whether `check_directory` refuses edits that a deployment with downtime allows."""
+    comparison = _comparison_with_last(record, version, snapshot_index)
+    return comparison is not None and not comparison.of_schema and bool(comparison.problems())
+
+
+def _comparison_with_last(record: Record, version: int | None, snapshot_index: int) -> Comparison | None:
+    """Returns None if no difference from the last release would be refused."""
+    if record.last is None:
+        return None
+    pair = record.policy.pair(record.last)
+    if not pair.refuses_at(Occasion.START):
+        return None
+
+    active = record.active_version(version) or min(pair.mine.code.newest, pair.other.code.newest)
+    return Comparison(pair, active, record.replayed_activations(active, snapshot_index))
 
 
 def check_directory(
@@ -24,16 +42,18 @@ def check_directory(
     `newest` is this release's class. The other arguments are what the engine has stored. `version` is None if no version
     has that hash.
     """
-    if record.last is None:
+    comparison = _comparison_with_last(record, version, snapshot_index)
+    if comparison is None:
         return
-    pair = record.policy.pair(record.last)
-    active = record.active_version(version) or min(pair.mine.code.newest, pair.other.code.newest)
-    replayed = record.replayed_activations(active, snapshot_index)
-    comparison = Comparison(pair, active, replayed)
+    pair = comparison.pair
 
     where = "the one that this node ran before"
     if problems := comparison.problems():
-        downtime = f'If you have stopped all nodes gracefully, use "{DOWNTIME_PREFIX}{pair.hash}"'
+        downtime = (
+            "To deploy it with downtime, start the previous release once more, and stop all nodes gracefully, because "
+            "this log has commands that no snapshot covers. If none of those was edited, you can use "
+            f'"{DOWNTIME_PREFIX}{pair.hash}" instead'
+        )
         sentences = [] if comparison.of_schema else [_accept_advice(pair), downtime]
         if sentences and record.policy.accept_code and not pair.mine.stable_code:
             sentences.append(
@@ -66,6 +86,8 @@ def conflict_with_member(pair: Pair, member: int, start: Start, version: int, ac
     if pair.needs_downtime and pair.action(Occasion.JOIN, pair.verdict_without_marker) is Action.REFUSE:
         advice = "start that node's release here, or stop all nodes gracefully before you start this one"
         problem = Change("the two may only replace each other with downtime", advice)
+        if pair.is_automatic_switch:
+            return _refusal(where, [problem], _rolling_advice(pair, active))
         return _refusal(where, [problem], pair.edits_text())
 
     if start.is_empty:
@@ -78,6 +100,22 @@ def conflict_with_member(pair: Pair, member: int, start: Start, version: int, ac
     return None
 
 
+def _rolling_advice(pair: Pair, active: int) -> str:
+    unmarked = Comparison(pair, active, occasion=Occasion.JOIN).of_code
+    marking = f"To deploy it without downtime, declare version {active + 1}"
+    if unmarked:
+        marking += f", and mark the edits: {listed(unmarked)}"
+    return f"{marking}. {_accept_advice(pair)}"
+
+
+def contested_entries(until: int) -> WrongDirectory:
+    return WrongDirectory(
+        f"this node has stored commands up to index {until} that another release may have applied on other members, and "
+        'changed_code is "refuse", so it has not applied them; start that release on all nodes, and stop them all '
+        "gracefully before you deploy this one. If the other members already serve with this release, replace this node"
+    )
+
+
 def check_row_defaults(pair: Pair, interface: Interface, head: dict[str, Any]) -> None:
     """Raises `WrongDirectory` if a changed default would change the rows of a table.
 
@@ -85,7 +123,8 @@ def check_row_defaults(pair: Pair, interface: Interface, head: dict[str, Any]) -
     """
     if interface.is_datastore:  # its schema records them
         return
-    if not head["index"] or pair.action(Occasion.ROW_DEFAULT, pair.verdict_without_marker) is Action.ALLOW:
+    declared = Verdict.UNMARKED if pair.is_automatic_switch else pair.verdict_without_marker
+    if not head["index"] or pair.action(Occasion.ROW_DEFAULT, declared) is Action.ALLOW:
         return
 
     before = pair.other.code.bodies(interface.version)

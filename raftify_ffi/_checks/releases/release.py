@@ -103,7 +103,7 @@ def _stable_code(code: Fingerprint, source: SourceDigests, unstable: Collection[
 class Start(enum.Enum):
     """How a node has started."""
 
-    #: Without `changed_code="refuse"`, or with raftify_ffi up to 0.6.0. It never gives way.
+    #: It only reports changed code, and never gives way.
     UNCHECKED = "unchecked"
     #: With a release that may run beside its previous one.
     ORDINARY = "ordinary"
@@ -125,6 +125,7 @@ class _Details(msgspec.Struct, frozen=True, omit_defaults=True):
     source: SourceDigests = SourceDigests()
     stable_code: str = ""
     step: Step | None = None
+    switched_at: int = 0
 
 
 class _Announced(Fingerprint, frozen=True):
@@ -138,6 +139,8 @@ class Announcement(msgspec.Struct):
 
     release: Release
     start: Start = Start.UNCHECKED
+    #: The last index that was applied before the member last changed its release with downtime.
+    switched_at: int = 0
 
     def encode(self, accept_code: str) -> str:
         whole_code = replace(self.release.code, accepted=accept_code)
@@ -163,7 +166,7 @@ class Announcement(msgspec.Struct):
         return self._encode(code, source, step).decode()
 
     def _encode(self, code: Fingerprint, source: SourceDigests, step: Step | None) -> bytes:
-        details = _Details(self.release.id, self.start, source, self.release.stable_code, step)
+        details = _Details(self.release.id, self.start, source, self.release.stable_code, step, self.switched_at)
         return msgspec.json.encode([*code.to_array(), details])
 
     @classmethod
@@ -176,4 +179,5 @@ class Announcement(msgspec.Struct):
 
         code = Fingerprint(announced.python, announced.classes, announced.release, announced.accepted)
         details = announced.details
-        return cls(Release(code, {}, details.source, details.id, details.stable_code, details.step), details.start)
+        release = Release(code, {}, details.source, details.id, details.stable_code, details.step)
+        return cls(release, details.start, details.switched_at)

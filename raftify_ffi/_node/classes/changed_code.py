@@ -9,6 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from ..._apply.faults import LocalFault
 from ..._bridge.stored_version import stored_version
 from ..._checks.releases.cluster_check import ClusterView, Outcome
@@ -16,7 +18,13 @@ from ..._checks.releases.comparison import unused_upgrade
 from ..._checks.releases.hashing.fingerprint import fingerprint_of
 from ..._checks.releases.policy import Action, listed_commands
 from ..._checks.releases.record import Record, read_record
-from ..._checks.releases.refusals import check_directory, check_row_defaults, conflict_with_member
+from ..._checks.releases.refusals import (
+    check_directory,
+    check_row_defaults,
+    conflict_with_member,
+    contested_entries,
+    needs_only_downtime,
+)
 from ..._checks.releases.release import Announcement, Release, Start, release_of
 from ..._checks.releases.reports import (
     MemberDifferences,
@@ -29,13 +37,14 @@ from ..._checks.releases.source_reader import source_digests_of
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node_status import NativeStatus
-from ..._model.config import Config
+from ..._model.config import Config, DefaultPolicy
 from ..._replicated.api.classes import Interface
 from ..._replicated.api.nodes import Benefit, CodeChecks, Machine, needs_carry_over, with_hint
 from ..._replicated.formats import CARRY_OVER_FORMAT
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .development_advice import with_development_advice
+from .logged_commands import has_uncovered_commands
 
 POLL_INTERVAL_S: Final = 0.25
 _LEADER_POLL_INTERVAL_S: Final = 0.01
@@ -58,17 +67,41 @@ async def open_code_watch(node_id: int, machine: Machine, directory: Path, confi
     contents = read_record(directory)
     source = await in_thread(lambda: source_digests_of(machine.declared, contents.last_source, reached_files))
     release = release_of(machine.declared, code, source)
-    refuses = config.changed_code == "refuse"
-    record = Record(directory, contents, release, refuses=refuses, accept_code=config.accept_code or "")
+
+    # Without the source, as in a notebook, nothing tells an edit from another environment.
+    is_strict = not isinstance(config.changed_code, DefaultPolicy)
+    refuses = config.changed_code == "refuse" and (is_strict or bool(source.id))
+    accept_code = config.accept_code or ""
+    record = Record(directory, contents, release, refuses=refuses, accept_code=accept_code, is_strict=is_strict)
+    if refuses:
+        await _check_start(node_id, machine, directory, record)
 
     watch = CodeWatch(node_id, machine, record)
     if failures:
         watch.set_report("inspection", uninspectable_text(failures), is_error=False)
-    if refuses:
-        stored = await in_thread(lambda: stored_version(machine, str(directory)))
-        with with_development_advice(directory):
-            check_directory(record, stored.number, stored.hash, stored.snapshot_index, _newest(machine))
     return watch
+
+
+async def _check_start(node_id: int, machine: Machine, directory: Path, record: Record) -> None:
+    """Unmarked edits become a deployment with downtime if they would replay nothing. Raises `WrongDirectory`."""
+    stored = await in_thread(lambda: stored_version(machine, str(directory)))
+    if needs_only_downtime(record, stored.number, stored.snapshot_index):
+        would_replay = await in_thread(
+            lambda: has_uncovered_commands(directory, stored.snapshot_index, record.own_until)
+        )
+        if not would_replay:
+            record.switch_automatically()
+
+    with with_development_advice(directory):
+        check_directory(record, stored.number, stored.hash, stored.snapshot_index, _newest(machine))
+
+    pair = None if record.last is None else record.policy.pair(record.last)
+    if pair is not None and pair.needs_downtime:
+        record.note_switch(stored.snapshot_index)
+        text = (
+            "this release changes commands without a marker, so it serves only if no member runs the previous one. %s"
+        )
+        NodeLog(node_id).info(text, pair.edits_text())
 
 
 def _newest(machine: Machine) -> Interface:
@@ -87,7 +120,8 @@ class CodeWatch(CodeChecks):
         self.directory = record.file.parent
         self.policy = record.policy
         self.release = record.policy.release
-        self._announced = Announcement(self.release, record.start).encode(self.policy.accept_code)
+        self._announcement = Announcement(self.release, record.start, record.switched_at)
+        self._announced = self._announcement.encode(self.policy.accept_code)
 
         #: Whether another member's release is the reason for `needs_cluster`.
         self.waits_for_member = False
@@ -182,13 +216,12 @@ class CodeWatch(CodeChecks):
 
     def _announcements(self, status: NativeStatus) -> dict[int, Announcement]:
         connected = [member for member, peer in status.peers.items() if peer.connected]
-        same = Announcement(self.release, self.record.start)
-        announcements = dict.fromkeys(connected, same)
+        announcements = dict.fromkeys(connected, self._announcement)
 
         for member, text in status.other_code.items():
             other = Announcement.decode(text)
             if other is not None:
-                announcements[member] = Announcement(self.record.with_known_source(other.release), other.start)
+                announcements[member] = replace(other, release=self.record.with_known_source(other.release))
         return announcements
 
     async def check_cluster(self, version: int, index: int) -> None:
@@ -224,7 +257,8 @@ class CodeWatch(CodeChecks):
         active = max(version, status.versions.in_force)
         starts: dict[int, Start] = {self._node_id: start}
         conflicts = {}
-        for member, other in self._announcements(status).items():
+        announcements = self._announcements(status)
+        for member, other in announcements.items():
             starts[member] = other.start
             if other.release.id == self.release.id:
                 continue
@@ -245,8 +279,14 @@ class CodeWatch(CodeChecks):
         if outcome is Outcome.REFUSE:
             assert cause is not None
             self.record.fail_comparison(cause)
+            self.record.begin_contest(announcements[cause].release)
             self._save()
             raise conflicts[cause]
+
+        self._track_contest([announcements[member].release for member in conflicts], status.last_index)
+        if outcome is Outcome.PASS:
+            switched_at = max((one.switched_at for one in announcements.values()), default=0)
+            self._check_stored_entries(status, switched_at, version, active)
 
         self.waits_for_member = cause is not None
         text = "" if cause is None else waiting_text(cause, is_connected=cause in starts)
@@ -255,6 +295,32 @@ class CodeWatch(CodeChecks):
             self.record.pass_comparison()
             self._save()
             self.needs_cluster = False
+
+    def _track_contest(self, conflicting: list[Release], last_index: int) -> None:
+        """A node that waits still stores entries, so it lets a member on the replaced release commit and apply them."""
+        replaced = [release for release in conflicting if self.policy.pair(release).needs_downtime]
+        if replaced:
+            self.record.begin_contest(replaced[0])
+            self._save()
+        elif self.record.contested is not None:
+            self.record.end_contest(last_index)
+            self._save()
+
+    def _check_stored_entries(self, status: NativeStatus, switched_at: int, version: int, active: int) -> None:
+        """Raises `WrongDirectory` if the node would apply commands that a conflicting release has applied elsewhere."""
+        if status.last_index < switched_at:
+            return  # the leader sends its snapshot instead of the missing entries (S41, graceful stop)
+
+        until = switched_at
+        contested = self.record.contested
+        if contested is not None and contested.id != self.release.id:
+            pair = self.policy.pair(self.record.with_known_source(contested))
+            if pair.needs_downtime or pair.obstacles_to_rejoining(version, active):
+                until = max(until, contested.until or 0)
+
+        after = max(status.snapshot_index, self.record.own_until or 0)
+        if after < until and has_uncovered_commands(self.directory, after, until):
+            raise contested_entries(until)
 
     # ---- the machine's other checks ----------------------------------------------------------------------------------
 

@@ -78,6 +78,9 @@ class ReplayCheck(ReplayChecks):
         self._lacks_dry_run = False
 
     def _pair(self, other: ReleaseIds) -> Pair:
+        previous = self._code.record.previous
+        if previous is not None and previous.id == other.id:
+            return self._code.policy.pair(previous)  # it also names its Python
         return self._code.policy.pair(self._code.record.with_known_source(other.release()))
 
     def _slices_to_check(self) -> list[HashedSlice]:
