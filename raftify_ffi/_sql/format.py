@@ -204,6 +204,8 @@ class FileDescription(msgspec.Struct):
     max_wal_bytes: int
     #: The disk space that temporary files leave free.
     reserve_bytes: int
+    #: What `on_connect` has defined. None if the node does not tell it apart from `definitions`.
+    defined: list[Definition] | None = None
 
 
 class BarrierReply(msgspec.Struct):

@@ -22,6 +22,7 @@ from .._sql.format import VALUE_TYPES, Parameters
 from .._sql.syntax import Kind, Syntax, classify
 from .._sql.tokens import quoted, tokens_of
 from ._converters import converted, requesting_types
+from ._functions import DEFINE_ON_NODES, check_definition
 from ._unsupported import rejecting_unsupported
 from ._url import parse_url
 
@@ -60,7 +61,7 @@ def _as_sqlite_error(error: RaftError, registered: Container[str] = ()) -> Excep
         if (missing := _MISSING_FUNCTION.search(message)) and missing[1].lower() in registered:
             message += (
                 "; you have registered it on this connection, but SQL runs on the nodes, which do not have it. "
-                "Define it on every node, with `serve --sql --on-connect` or `SqliteStore(on_connect=…)`"
+                f"{DEFINE_ON_NODES}"
             )
     raised = kind(message)
     vars(raised).update({name: details.get(name) for name in ("sqlite_errorcode", "sqlite_errorname")})
@@ -340,15 +341,33 @@ class Connection:
             self._runner.close()
 
     def create_function(self, *arguments: Any, **named: Any) -> None:
-        """Accepts a function with the arguments of `sqlite3`, but never calls it, because SQL runs on the nodes.
+        """Accepts a function with the arguments of `sqlite3`, but never calls it in a statement, because SQL runs on the
+        nodes. If they define a function of that name, theirs runs. Otherwise a statement that needs it fails.
 
-        If they have a function of that name, such as `regexp`, theirs runs. Otherwise a statement that needs it fails.
-        `create_aggregate`, `create_window_function` and `create_collation` do the same.
+        Raises:
+            NotSupportedError: It would replace a built-in function, such as `lower`, and the nodes do not replace that.
         """
-        self._check_open()
-        self._registered.add(str.lower(arguments[0] if arguments else named.get("name", "")))
+        self._register("function", *_in_order(arguments, named, "name", "narg", "func"))
 
-    create_aggregate = create_window_function = create_collation = create_function
+    def create_aggregate(self, *arguments: Any, **named: Any) -> None:
+        """Like `create_function`, for an aggregate."""
+        self._register("aggregate", *_in_order(arguments, named, "name", "n_arg", "aggregate_class"))
+
+    def create_window_function(self, *arguments: Any, **named: Any) -> None:
+        """Like `create_function`, for a window function."""
+        self._register("aggregate", *_in_order(arguments, named, "name", "num_params", "aggregate_class"))
+
+    def create_collation(self, *arguments: Any, **named: Any) -> None:
+        """Like `create_function`, for a collation."""
+        name, compare = _in_order(arguments, named, "name", "callable")
+        self._register("collation", name, 2, compare)
+
+    def _register(self, kind: str, name: str, count: int, target: Callable[..., Any] | None) -> None:
+        self._check_open()
+        if target is not None:
+            with sqlite_errors():
+                check_definition(self._runner, (kind, str.lower(name), count), target)
+            self._registered.add(name.lower())
 
     def __enter__(self) -> Connection:
         self._check_open()
@@ -462,6 +481,15 @@ class Cursor:
 
     def setoutputsize(self, size: object, column: object = None, /) -> None:
         """Does nothing, as PEP 249 allows."""
+
+
+def _in_order(arguments: tuple[Any, ...], named: dict[str, Any], *parameters: str) -> list[Any]:
+    """Returns the values of these parameters, whether they were passed by position or by name."""
+    values = dict(zip(parameters, arguments)) | named
+    for name in parameters:
+        if name not in values:
+            raise TypeError(f"the argument {name!r} is missing")
+    return [values[name] for name in parameters]
 
 
 def _syntax_of(sql: object) -> Syntax:

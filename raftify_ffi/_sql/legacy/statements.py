@@ -89,7 +89,7 @@ class Statements:
         self.functions = Functions(file.db)
         self._known: OrderedDict[str, KnownStatement] = OrderedDict()
         self._serial = 0
-        self._is_interactive = self._keeps_counters = False
+        self._is_interactive = self._keeps_counters = self._is_replay = False
         #: For each written table, the query for its largest row id. None if it has no row ids.
         self._max_row_id_queries: dict[str, str | None] = {}
         #: Whether the connection may have cached something that a new one would not have.
@@ -158,11 +158,19 @@ class Statements:
             self._file.set_last_row_id(row_id)
 
     def run(
-        self, statements: list[list[Any]], time: float, seed: int, *, logged: bool = True, zeroed: Container[int] = ()
+        self,
+        statements: list[list[Any]],
+        time: float,
+        seed: int,
+        *,
+        logged: bool = True,
+        zeroed: Container[int] = (),
+        is_replay: bool = False,
     ) -> bytes:
         """Runs the statements of one call, and returns their encoded results. `zeroed` has the positions before which
-        `changes()` is set to 0 (`zeroed_changes.py`)."""
+        `changes()` is set to 0 (`zeroed_changes.py`). With `is_replay`, a leader has already accepted the call."""
         self._repeated.clear()
+        self._is_replay = is_replay
         self.functions.begin(time, seed)
         self.rules.refused, self.rules.is_unlogged = "", not logged
         first = statements[0][0] if statements else None
@@ -287,6 +295,8 @@ class Statements:
                 if is_batch and known.updates and known.syntax.verb != "UPDATE":
                     self._set_last_row_id(0)  # hide the previous caller's row id
                 answers.append(self._run_one(known, statement))
+                if known.syntax.verb == "DROP" and not self._is_replay:
+                    self._check_drop(effects, self._db.total_changes - changes)
                 if is_batch and not number and len(group) > 1 and self._run_inserts(known, group[1:], answers):
                     break
             is_complete = True
@@ -336,6 +346,17 @@ class Statements:
         if not (count and len(statement) == 2 and self._inserts_row_id(known) and (row_id or not known.updates)):
             row_id = None
         return columns, rows.rows if rows is not None else [], count, row_id
+
+    def _check_drop(self, effects: Effects, total_changes: int) -> None:
+        """Rejects a `DROP TABLE` that has changed more than its own rows, through the actions of foreign keys."""
+        if len(effects.tables) > 1 and total_changes > self.changes():
+            raise LeftChanges(
+                f"the transaction was rolled back. DROP TABLE would run ON DELETE actions among the tables "
+                f"{', '.join(map(quoted, sorted(effects.tables)))}. To keep the referring rows, run PRAGMA foreign_keys "
+                "= OFF before the transaction or at the start of the script, or use begin(foreign_keys=False). To run "
+                "the actions, first delete the table's rows",
+                code="sqlite3.IntegrityError",
+            )
 
     def _inserts_row_id(self, known: KnownStatement) -> bool:
         table = known.effects.inserts_into

@@ -377,7 +377,7 @@ class Writer:
         for number, call in enumerate(entry.calls):
             try:
                 command = decoded or call.statements()
-                result = statements.run(command, call.time, call.seed, zeroed=positions.get(number, ()))
+                result = statements.run(command, call.time, call.seed, zeroed=positions.get(number, ()), is_replay=True)
                 differs |= call.fails
             except _STATEMENT_ERRORS as error:
                 if not call.fails or is_node_fault(error) or not self.file.db.in_transaction:

@@ -8,6 +8,7 @@ mod apply;
 mod call;
 mod command;
 mod connection;
+mod drop_table;
 mod error;
 mod extensions;
 mod functions;

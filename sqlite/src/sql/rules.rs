@@ -67,6 +67,8 @@ pub struct Effects {
     pub tables: BTreeSet<String>,
     /// The first table that it inserts into. For an `INSERT`, that is its target.
     pub inserts_into: Option<String>,
+    /// The table of a `DROP TABLE`.
+    pub drops: Option<String>,
     /// Whether it changes the schema, the planner's statistics or a stored pragma.
     pub changes_schema: bool,
     pub changes_settings: bool,
@@ -168,6 +170,10 @@ fn record(effects: &mut Effects, action: &Action<'_>) {
                     effects.inserts_into.get_or_insert_with(|| name.into());
                 }
             }
+        }
+        ffi::SQLITE_DROP_TABLE => {
+            effects.changes_schema = true;
+            effects.drops = Some(name.into());
         }
         ffi::SQLITE_PRAGMA => {
             effects.changes_settings |= action.detail.is_some() && SETTING_PRAGMAS.contains(&name);

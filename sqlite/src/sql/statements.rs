@@ -1,15 +1,18 @@
 //! Runs the statements of a command in the open transaction of the write connection, and encodes their answers.
 
+use std::collections::BTreeSet;
+
 use super::call::Call;
 use super::command::PREVENTS_BATCHING;
 use super::command::{Command, skip_parameters};
 use super::connection::Connection;
+use super::drop_table;
 use super::error::{Error, Result, Stop};
 use super::msgpack::{Decoder, Encode, Value};
 use super::prepared::{Prepared, Rows};
 use super::raw::Db;
 use super::rules::{Effects, check_module};
-use super::syntax::{CREATE_SEQUENCES, DumpStatement, Kind};
+use super::syntax::{CREATE_SEQUENCES, DumpStatement, Kind, dropped_table, is_explain};
 
 const MAX_RESULT_BYTES: usize = 16 << 20;
 const NO_VACUUM: &str = "VACUUM cannot run in a transaction; execute it as a call of its own";
@@ -79,7 +82,7 @@ impl Statements<'_> {
                 self.run_from_dump(statement).and_then(|()| skip(&mut decoder, runs))
             } else {
                 let rows = Rows::new(MAX_RESULT_BYTES, batch_bytes.filter(|_| command.count == 1 && runs == 1));
-                self.run_one(sql, &mut decoder, runs, command.is_batch, rows)
+                self.run_one(sql, &mut decoder, runs, command.count - position - 1, command.is_batch, rows)
             };
             let effects = self.call.effects.take();
             self.effects.add(&effects);
@@ -105,12 +108,13 @@ impl Statements<'_> {
         Ok(*self.may_batch.insert(may_batch))
     }
 
-    /// Runs a statement for each row of its parameters.
+    /// Runs a statement for each row of its parameters. `following` is the number of statements after it.
     fn run_one(
         &mut self,
         sql: &str,
         parameters: &mut Decoder<'_>,
         runs: usize,
+        following: usize,
         is_batch: bool,
         rows: Rows,
     ) -> Result<Answer> {
@@ -119,6 +123,10 @@ impl Statements<'_> {
             let (mut answer, kind) = (Answer { rows, changes: 0, row_id: None }, prepared.kind);
             if kind == Kind::Vacuum {
                 return Err(Error::not_supported(NO_VACUUM));
+            }
+            if let Some(table) = prepared.effects.drops.as_ref().filter(|_| !is_explain(sql)) {
+                let affected = &prepared.effects.tables;
+                drop_table::check(db, table, affected, || dropped_next(*parameters, runs, following))?;
             }
             if is_batch && kind == Kind::Upsert {
                 db.set_last_row_id(0); // hide the previous caller's row id
@@ -158,6 +166,18 @@ impl Statements<'_> {
 fn skip(parameters: &mut Decoder<'_>, runs: usize) -> Result<Answer> {
     (0..runs).try_for_each(|_| skip_parameters(parameters).map(drop))?;
     Ok(Answer::empty())
+}
+
+/// Returns the tables that are dropped directly after the statement whose parameters the decoder is about to read.
+fn dropped_next(mut decoder: Decoder<'_>, mut runs: usize, following: usize) -> Result<BTreeSet<String>> {
+    let mut tables = BTreeSet::new();
+    for _ in 0..following {
+        skip(&mut decoder, runs)?;
+        runs = decoder.array()?.saturating_sub(1);
+        let Some(table) = dropped_table(decoder.text()?).filter(|_| runs > 0) else { break };
+        tables.insert(table);
+    }
+    Ok(tables)
 }
 
 /// Runs a statement that needs a writable schema. The connection is refreshed even if this fails halfway.

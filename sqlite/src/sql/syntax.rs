@@ -125,6 +125,21 @@ pub fn is_plain_vacuum(sql: &str) -> bool {
         && tokens.next().is_none()
 }
 
+pub fn is_explain(sql: &str) -> bool {
+    Tokens(sql).skip_over("EXPLAIN")
+}
+
+/// Returns the table of a `DROP TABLE` statement, in lower case.
+pub fn dropped_table(sql: &str) -> Option<String> {
+    let mut tokens = Tokens(sql);
+    tokens.skip_over("DROP TABLE").then_some(())?;
+    Some(unquoted(tokens.last()?).to_ascii_lowercase())
+}
+
+pub fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
 pub fn unquoted(name: &str) -> String {
     let inside = name.get(1..name.len().saturating_sub(1)).unwrap_or_default();
     match name.get(..1) {

@@ -6,6 +6,7 @@ import datetime
 import gc
 import os
 import random
+import re
 import sqlite3
 import sys
 import threading
@@ -289,7 +290,7 @@ def test_pragmas_for_a_local_file_are_harmless(db: dbapi.Connection) -> None:
 
 
 def test_only_a_statement_that_needs_a_registered_function_fails(db: dbapi.Connection) -> None:
-    db.create_function("regexp", 2, lambda *_: None)
+    db.create_function("regexp", 2, lambda pattern, value: re.search(pattern, value) is not None)
     db.create_function("Slug", 1, str.lower, deterministic=True)
     db.create_aggregate("product", 1, object)
     db.create_collation("german", lambda *_: 0)

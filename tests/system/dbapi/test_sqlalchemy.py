@@ -245,6 +245,13 @@ def test_a_migration_can_turn_foreign_keys_off(url: str, accounts: sa.Engine) ->
         assert connection.exec_driver_sql("SELECT balance, a, target FROM accounts, transfers").all() == [(6, None, 1)]
 
 
+def test_a_batch_migration_that_would_delete_child_rows_fails(url: str, accounts: sa.Engine) -> None:
+    with pytest.raises(sa.exc.IntegrityError, match=r'would delete rows of "transfers".*PRAGMA foreign_keys = OFF'):
+        migrate(f"{url}&foreign_keys=on", lambda op: rebuild_accounts(op, "a"))
+    with accounts.connect() as connection:
+        assert connection.exec_driver_sql("SELECT target FROM accounts, transfers").all() == [(1,)]
+
+
 def test_migrations_on_sqlite3_are_unchanged(accounts: sa.Engine) -> None:
     engine = sa.create_engine("sqlite://")
     with engine.connect() as connection:

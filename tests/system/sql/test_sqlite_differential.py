@@ -166,6 +166,16 @@ def plan_of(rows: Any, sql: str) -> list[str]:
     return [row[3 if "QUERY PLAN" in sql else 1] for row in rows] if replicates_pages() else []
 
 
+def drops_referred_table(plain: PlainSqlite, sql: str) -> bool:
+    """Returns whether a cluster may reject a statement that SQLite runs. `test_sqlite_drop_table.py` covers those."""
+    if not sql.startswith("DROP TABLE") or plain.execute("PRAGMA foreign_keys") == [(0,)]:
+        return False
+    referring = """SELECT name FROM sqlite_master, pragma_foreign_key_list(name)
+        WHERE "table" = ? AND on_delete != 'NO ACTION'"""
+    children = plain.execute(referring, [sql.split()[-1]])
+    return any(plain.execute(f"SELECT 1 FROM {child} WHERE b NOT NULL") for (child,) in children)
+
+
 def expected_of(plain: PlainSqlite, sql: str, parameters: Any = ()) -> Any:
     try:
         cursor = plain.execute(sql, parameters)
@@ -197,7 +207,10 @@ async def compare_command(db: Database, plain: PlainSqlite, statements: list[Sta
     begin(plain)
     expected: Any = []
     is_interactive = any(sql.startswith("EXPLAIN") and "QUERY PLAN" not in sql for sql, _ in statements)
-    for statement in (*statements, ("COMMIT", [])):
+    statements = list(statements)
+    for position, statement in enumerate((*statements, ("COMMIT", []))):
+        if drops_referred_table(plain, statement[0]):
+            statement = statements[position] = "SELECT 1", []
         expected.append(expected_of(plain, *statement))
         if isinstance(expected[-1], str):
             plain.rollback()
@@ -218,6 +231,8 @@ async def compare_transaction(db: Database, plain: PlainSqlite, generator: Gener
     begin(plain)
     tx = await db.begin(foreign_keys=foreign_keys, timeout=TIMEOUT)
     for sql, parameters in generator.observed([generator.step() for _ in range(generator.pick(1, 4, 10))]):
+        if drops_referred_table(plain, sql):
+            continue
         found = await outcome_of(tx.execute(sql, parameters, timeout=TIMEOUT))
         assert (found if isinstance(found, str) else described(found, sql)) == expected_of(plain, sql, parameters), sql
         assert tx.active == plain.in_transaction, sql

@@ -55,5 +55,6 @@ class Barriers:
             max_result_bytes=min(int(limits.max_result_bytes), 1 << 60),
             max_wal_bytes=min(int(limits.max_wal_bytes), 1 << 60),
             reserve_bytes=self._database.reserve_bytes,
+            defined=reader.defined,
         )
         return msgpack.encode(description)

@@ -51,7 +51,8 @@ class UserFunctions(abc.ABC):
         #: Whether the pool may be counting memory that Python holds for this connection.
         self.is_charged = False
         self._is_pooled = True
-        self._defined: list[Definition] = []
+        #: What the `create_*` methods have defined.
+        self.defined: list[Definition] = []
         self._has_extensions = False
 
     @contextlib.contextmanager
@@ -125,15 +126,15 @@ class UserFunctions(abc.ABC):
             self._run("define", kind, name, operator.index(count), bool(deterministic), number)
         except Refused as error:
             raise sqlite3.OperationalError(f"cannot create the {kind} {name}: {error}") from None
-        self._defined.append((kind, name, operator.index(count)))
+        self.defined.append((kind, name, operator.index(count)))
 
     def own_definitions(self) -> list[Definition]:
         """Returns the functions and collations that may differ from those of a new connection. An extension can replace
         one without a trace, so all that it could have replaced count."""
         if not self._has_extensions:
-            return self._defined
+            return self.defined
         sql = "SELECT iif(type = 's', 'function', 'aggregate'), name, narg FROM pragma_function_list WHERE NOT builtin"
-        return [*self._defined, *self._select(sql, ()), ("collation", "NOCASE", 2), ("collation", "RTRIM", 2)]
+        return [*self.defined, *self._select(sql, ()), ("collation", "NOCASE", 2), ("collation", "RTRIM", 2)]
 
     def withhold(self, kind: str, name: str, count: int) -> None:
         """Makes the statements that need another connection's definition fail, even if SQLite has one of that name.
