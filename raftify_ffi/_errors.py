@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from ._util.canonical import ordered
-from ._util.key_text import without_key_text
+from ._util.key_text import has_credential, without_credentials, without_key_text
 
 E = TypeVar("E", bound="RaftError")
 
@@ -103,15 +103,23 @@ class InvalidConfig(RaftError, ValueError):
     """A setting is invalid. `field` and `value` identify it, and the message says what is allowed."""
 
     def __init__(self, message: str = "", **facts: Any) -> None:
-        # Many messages quote the value, which may be a private key in place of its path.
+        # Many messages quote the value, which may be a private key or a secret in place of its path.
         if isinstance(message, str) and (shown := without_key_text(message)) != message:
             message, facts["value"] = shown, None
         super().__init__(message, **facts)
+
+        if self.value is not None and has_credential(repr(self.value)):  # such as that of a misspelt setting
+            self.value = None
+        if isinstance(self.field, str):
+            self.field = without_credentials(self.field)
 
 
 @_status(-2)
 class InvalidArgument(RaftError, ValueError):
     """An argument is invalid, or the call is not allowed in the current state."""
+
+    def __init__(self, message: str = "", **facts: Any) -> None:
+        super().__init__(without_credentials(message) if isinstance(message, str) else message, **facts)
 
 
 @_status(-3)
@@ -496,12 +504,13 @@ class ConnectionFailed(RaftError):
 
 @_status(-34)
 class PermissionDenied(RaftError):
-    """The role in the client's certificate does not allow the request. The call had no effect."""
+    """The role of the client's token or certificate does not allow the request. The call had no effect."""
 
 
 @_status(-22)
 class TlsError(ConnectionFailed):
-    """A certificate file cannot be used, or one side rejected the other's certificate.
+    """A secret, token or certificate is missing, or one side rejected the other's. A certificate file that cannot be
+    used also raises it.
 
     The message says which, and why. The call had no effect.
     """

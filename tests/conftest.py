@@ -11,6 +11,7 @@ import importlib
 import inspect
 import logging
 import os
+import re
 import signal
 import sys
 import uuid
@@ -40,6 +41,11 @@ pytest.register_assert_rewrite(
 # A shell starts its background jobs without Ctrl-C. The programs that tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# The developer's credentials, addresses and options must not reach the tests' nodes, clients and commands.
+_PRODUCT_VARIABLE = re.compile(r"RAFTIFY_(?!(FFI_)?LIBRARY|OLDER|PY|SIM_|TEST_|UPSTREAM|WRITE_)", re.IGNORECASE)
+for _name in list(filter(_PRODUCT_VARIABLE.match, os.environ)):
+    del os.environ[_name]
 
 # A command without an address must fail, instead of contacting whatever runs at the default address.
 os.environ["RAFTIFY_ENDPOINTS"] = "no-address-in-tests"

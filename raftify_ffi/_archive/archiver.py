@@ -11,7 +11,7 @@ from typing import Final
 
 from .._errors import StorageError
 from .._ffi.logs import raft_log
-from .._model.tls import TlsConfig
+from .._model.credentials import Credentials
 from .._util.backoff import Backoff
 from .._util.cancel_scope import cancel_all, within_seconds
 from .._util.threads import in_thread
@@ -57,14 +57,15 @@ class Archiver:
         addrs: Sequence[str],
         destination: Destination,
         *,
-        tls: TlsConfig | None = None,
+        credentials: Credentials | None = None,
         keep: float = math.inf,
         interval: float = 1.0,
         base_interval: float = 86_400.0,
         idle_interval: float = 60.0,
         once: bool = False,
     ) -> None:
-        self._destination, self._catalog, self._log = destination, Catalog(destination), ClusterLog(addrs, tls)
+        self._destination, self._catalog = destination, Catalog(destination)
+        self._log = ClusterLog(addrs, credentials or Credentials())
         self._keep, self._interval, self._idle_interval, self._once = keep, interval, idle_interval, once
         self._read_interval, self._base_interval = min(interval, 1.0), min(base_interval, keep)
         self.retries = Retries(self._read_interval, _ONCE_PATIENCE_S if once else math.inf)

@@ -13,7 +13,7 @@ from .._client.client_caller import ClientCaller
 from .._errors import ClusterMismatch, HistoryLost, InvalidArgument, NotLeader, Overloaded, SnapshotFailed
 from .._ffi.chunks import Chunk, read_chunks
 from .._ffi.client import NativeClient
-from .._model.tls import TlsConfig
+from .._model.credentials import Credentials
 
 
 async def read_log(client: RaftServiceClient, first_index: int, timeout: float | None = None) -> Chunk:
@@ -31,10 +31,10 @@ async def read_log(client: RaftServiceClient, first_index: int, timeout: float |
 class ClusterLog:
     """Reads the committed log from any member. `addrs` names some members, and its client finds the others."""
 
-    def __init__(self, addrs: Sequence[str], tls: TlsConfig | None) -> None:
-        self._tls = tls
+    def __init__(self, addrs: Sequence[str], credentials: Credentials) -> None:
+        self._credentials = credentials
         #: The client for the log and the base backups. It is replaced only if the cluster is.
-        self._client = RaftServiceClient.connect(*addrs, tls=tls)
+        self._client = RaftServiceClient.connect(*addrs, **credentials.arguments())
         #: Whether the member that answered last is known to have the log that is being archived.
         self.is_same_log = False
 
@@ -86,7 +86,7 @@ class ClusterLog:
         await _close(self._client)
 
     def _client_of_all_members(self) -> RaftServiceClient:
-        return RaftServiceClient.connect(*caller_of(self._client).known_addrs(), tls=self._tls)
+        return RaftServiceClient.connect(*caller_of(self._client).known_addrs(), **self._credentials.arguments())
 
 
 async def _close(client: RaftServiceClient) -> None:

@@ -12,7 +12,7 @@ from .._ffi.config import NativeConfig
 from .._ffi.event_queue import Queue
 from .._ffi.node import NativeNode
 from .._ffi.runtime import NativeRuntime
-from .._model.config import Config
+from .._model.config import Config, engine_settings
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Store
@@ -85,7 +85,7 @@ class Opening:
             "log_cache_size": plan.log_cache,
             "max_cached_result_bytes": plan.cached_results,
             **plan.buffer_limits(self._config.max_proposal_size),
-            **self._config.settings(),
+            **engine_settings(self._config),
             **self._settings,
             "answers_queries": store.answers_queries,
             "digest_version": 0 if store.digests is None else store.digests.digest_version,

@@ -21,9 +21,9 @@ from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from .._model.call_format import headroom_prefix
+from .._model.credentials import Credentials
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Role, Status, not_joined
-from .._model.tls import TlsConfig
 from .._model.watch import Question, Watch, answer_to
 from .._model.wrong_cluster import check_cluster_kind, unreadable_result
 from .._replicated.api.classes import Method, Query
@@ -52,10 +52,10 @@ class Caller(ABC):
     #: The addresses that a client was created with.
     addrs: tuple[str, ...] = ()
 
-    def __init__(self, routes: Routes, tls: TlsConfig | None) -> None:
+    def __init__(self, routes: Routes, credentials: Credentials) -> None:
         self._routes = routes
-        #: The certificates for further connections to the cluster.
-        self.tls = tls
+        #: The credentials for further connections to the cluster.
+        self.credentials = credentials
         self.abandoned = AbandonedBatches()
 
     def local_addr(self, addr: str) -> str | None:

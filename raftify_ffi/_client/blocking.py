@@ -19,6 +19,7 @@ from .._calls.query_calls import question_of
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2
+from .._model.credentials import Credential, Credentials, FilePath
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.members import MemberChanges
 from .._model.native_config import checked
@@ -51,14 +52,24 @@ class BlockingClient:
     """
 
     def __init__(
-        self, *addrs: str, tls: TlsConfig | None = None, session: bool = False, allow_in_event_loop: bool = False
+        self,
+        *addrs: str,
+        tls: TlsConfig | None = None,
+        token: Credential | None = None,
+        token_file: FilePath | None = None,
+        secret: Credential | None = None,
+        secret_file: FilePath | None = None,
+        insecure: bool | None = None,
+        session: bool = False,
+        allow_in_event_loop: bool = False,
     ) -> None:
         checked("allow_in_event_loop", "flag", allow_in_event_loop)
-        template = RaftServiceClient(*addrs, tls=tls, session=session)
+        credentials = Credentials.of(tls, token, token_file, secret, secret_file, insecure)
+        template = RaftServiceClient(*addrs, session=session, **credentials.arguments())
         self._threads = ClientThreads(partial(copy, template), allow_in_event_loop)
         self._run = self._threads.run
         self._remake = partial(
-            BlockingClient, *addrs, tls=tls, session=session, allow_in_event_loop=allow_in_event_loop
+            BlockingClient, *addrs, session=session, allow_in_event_loop=allow_in_event_loop, **credentials.arguments()
         )
         self._shown = repr(template)
 
@@ -330,7 +341,15 @@ class BlockingMembers:
 
 
 def connect_blocking(
-    *addrs: str, tls: TlsConfig | None = None, session: bool = False, allow_in_event_loop: bool = False
+    *addrs: str,
+    tls: TlsConfig | None = None,
+    token: Credential | None = None,
+    token_file: FilePath | None = None,
+    secret: Credential | None = None,
+    secret_file: FilePath | None = None,
+    insecure: bool | None = None,
+    session: bool = False,
+    allow_in_event_loop: bool = False,
 ) -> BlockingClient:
     """Creates a synchronous client, for threads, web workers, scripts and notebooks.
 
@@ -346,7 +365,8 @@ def connect_blocking(
             client.call(Accounts.withdraw, "ann", 10)
         ```
     """
-    return BlockingClient(*addrs, tls=tls, session=session, allow_in_event_loop=allow_in_event_loop)
+    credentials = Credentials.of(tls, token, token_file, secret, secret_file, insecure)
+    return BlockingClient(*addrs, session=session, allow_in_event_loop=allow_in_event_loop, **credentials.arguments())
 
 
 def threads_of(client: BlockingClient) -> ClientThreads:

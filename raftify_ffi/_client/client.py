@@ -31,6 +31,7 @@ from .._legacy.aliases import also
 from .._legacy.eraftpb import encode_message
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2, Message
 from .._model.address import checked_address, checked_node_id
+from .._model.credentials import Credential, Credentials, FilePath
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.members import Change, MemberChanges, changes_of
 from .._model.native_config import checked
@@ -69,7 +70,15 @@ class RaftServiceClient:
 
     Args:
         *addrs: The `host:port` of one or more members, or one URL such as `raftify://a:7001?node=b:7001`.
-        tls: The client's certificates, if the cluster uses TLS.
+        tls: The client's certificates, if the cluster uses certificates in place of a secret.
+        token: A token from `raftify_cli secret token`, or a list of tokens during a rotation. A client that is given
+            no credential uses the variable `RAFTIFY_TOKEN` or `RAFTIFY_TOKEN_FILE`, and otherwise `RAFTIFY_SECRET` or
+            `RAFTIFY_SECRET_FILE`. One that is given `token` or `secret` cannot be pickled.
+        token_file: The path of a file that holds the tokens. The client reads it again when it changes.
+        secret: The cluster's secret, which grants all rights. A token takes precedence.
+        secret_file: The path of a file that holds the secret.
+        insecure: Whether a client with a credential may also connect to nodes that have no secret yet, without
+            encryption. The default is the variable `RAFTIFY_INSECURE`.
         session: Whether `propose` and `propose_many` use a session. `call` always uses one for commands.
 
     Example:
@@ -79,8 +88,19 @@ class RaftServiceClient:
         ```
     """
 
-    def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
-        self._set_up(cluster_of(addrs, tls), checked("session", "flag", session))
+    def __init__(
+        self,
+        *addrs: str,
+        tls: TlsConfig | None = None,
+        token: Credential | None = None,
+        token_file: FilePath | None = None,
+        secret: Credential | None = None,
+        secret_file: FilePath | None = None,
+        insecure: bool | None = None,
+        session: bool = False,
+    ) -> None:
+        credentials = Credentials.of(tls, token, token_file, secret, secret_file, insecure)
+        self._set_up(cluster_of(addrs, credentials), checked("session", "flag", session))
 
     def _set_up(self, url: ClusterUrl, session: bool) -> None:
         self._caller = ClientCaller(url, session)
@@ -90,9 +110,20 @@ class RaftServiceClient:
         trace_proposals(self, self._caller, {"raftify.addrs": ",".join(url.addrs)})
 
     @classmethod
-    def connect(cls, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
+    def connect(
+        cls,
+        *addrs: str,
+        tls: TlsConfig | None = None,
+        token: Credential | None = None,
+        token_file: FilePath | None = None,
+        secret: Credential | None = None,
+        secret_file: FilePath | None = None,
+        insecure: bool | None = None,
+        session: bool = False,
+    ) -> RaftServiceClient:
         """Creates a client from the addresses of one or more members, for use with `async with`."""
-        return cls(*addrs, tls=tls, session=session)
+        credentials = Credentials.of(tls, token, token_file, secret, secret_file, insecure)
+        return cls(*addrs, session=session, **credentials.arguments())
 
     # ---- shutdown ----------------------------------------------------------------------------------------------------
 
@@ -330,9 +361,21 @@ class RaftServiceClient:
     # ---- names of earlier releases -----------------------------------------------------------------------------------
 
     @classmethod
-    async def build(cls, addr: str, *, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
+    async def build(
+        cls,
+        addr: str,
+        *,
+        tls: TlsConfig | None = None,
+        token: Credential | None = None,
+        token_file: FilePath | None = None,
+        secret: Credential | None = None,
+        secret_file: FilePath | None = None,
+        insecure: bool | None = None,
+        session: bool = False,
+    ) -> RaftServiceClient:
         """Creates a client from the address of one member. Call `close()` when you are done with it."""
-        client = cls(addr, tls=tls, session=session)
+        credentials = Credentials.of(tls, token, token_file, secret, secret_file, insecure)
+        client = cls(addr, session=session, **credentials.arguments())
         return await client.__aenter__()
 
     @also(conf_change="change")
@@ -435,7 +478,8 @@ class RaftServiceClient:
         caller = self._caller
         return {
             "_addrs": caller.addrs,
-            "_tls": caller.tls,
+            "_tls": caller.credentials.tls,
+            "_credentials": replace(caller.credentials, tls=None).arguments(),
             "_prefix": caller.prefix,
             "_timeout": caller.default_timeout,
             "_session": caller.session,
@@ -444,7 +488,8 @@ class RaftServiceClient:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Restores the settings. An older release's pickle lacks the newer ones."""
-        url = ClusterUrl(tuple(state["_addrs"]), state.get("_tls"), state.get("_prefix", ""), state.get("_timeout"))
+        credentials = Credentials(state.get("_tls"), **state.get("_credentials", {}))
+        url = ClusterUrl(tuple(state["_addrs"]), credentials, state.get("_prefix", ""), state.get("_timeout"))
         self._set_up(replace(url, is_stale=state.get("_is_stale", False)), state.get("_session", False))
 
     def __repr__(self) -> str:
@@ -455,6 +500,6 @@ def client_for(caller: Caller, addr: str, *others: str) -> RaftServiceClient:
     """Returns a new client for a caller's cluster. If `addr` is the caller's own node, the client connects to where
     it listens, because a node behind NAT may not reach its public address.
     """
-    client = RaftServiceClient(addr, *others, tls=caller.tls)
+    client = RaftServiceClient(addr, *others, **caller.credentials.arguments())
     client._caller.connect_to = caller.local_addr(addr)
     return client

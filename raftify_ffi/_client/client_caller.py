@@ -16,7 +16,6 @@ from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import Status
-from .._model.tls import pinned
 from .._model.url import ClusterUrl
 from .connection import Connection
 from .remote_caller import RemoteCaller
@@ -37,7 +36,7 @@ class ClientCaller(RemoteCaller):
     connect_to: str | None = None
 
     def __init__(self, url: ClusterUrl, session: bool) -> None:
-        super().__init__(pinned(url.tls))
+        super().__init__(url.credentials.pinned())
         self.addrs = url.addrs
         self.prefix = url.prefix
         self.is_stale = url.is_stale
@@ -61,8 +60,7 @@ class ClientCaller(RemoteCaller):
             raise Closed("the client is closed")
         if self._connection is None:
             settings: dict[str, Any] = {"session": self.session, "request_timeout": self._timeout}
-            if self.tls is not None:
-                settings |= self.tls.settings()
+            settings |= self.credentials.settings()
             if self.leader_timeout is not None:
                 settings["leader_timeout"] = self.leader_timeout
             if self.connect_to is not None:

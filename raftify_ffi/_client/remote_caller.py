@@ -18,7 +18,7 @@ from .._calls.query_calls import late_query, question_of
 from .._calls.routes import Route, Routes, call_prefix, guessed_route, root_route
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.timeouts import Timeout
-from .._model.tls import TlsConfig
+from .._model.credentials import Credentials
 from .._model.watch import Plain
 from .._replicated.api.classes import (
     LIBRARY,
@@ -45,8 +45,8 @@ _WRONG_CLASS_CODES: Final = ("raftify.wrong_call", "raftify.version")
 class RemoteCaller(Caller):
     """A `Caller` outside the cluster. Subclasses provide the transport."""
 
-    def __init__(self, tls: TlsConfig | None = None) -> None:
-        super().__init__(Routes(), tls)
+    def __init__(self, credentials: Credentials | None = None) -> None:
+        super().__init__(Routes(), credentials or Credentials())
         #: The last known active version of each `Replicated` class, by name.
         self.versions: dict[str, int] = {}
 

@@ -111,14 +111,19 @@ def call(function: Any, *arguments: Any) -> None:
         raise take_error(status, slot[0])
 
 
-def call_for_json(function: Any, *arguments: Any) -> dict[str, Any]:
-    """Like `call`, for a function that returns JSON in two out-parameters: its address and its length."""
+def call_for_text(function: Any, *arguments: Any) -> str:
+    """Like `call`, for a function that returns text in two out-parameters: its address and its length."""
     out, size = ffi.new("char **"), ffi.new("size_t *")
     call(function, *arguments, out, size)
     try:
-        found: dict[str, Any] = json.loads(bytes(ffi.buffer(out[0], size[0])))
+        return bytes(ffi.buffer(out[0], size[0])).decode()
     finally:
         lib.raftify_string_free(out[0])
+
+
+def call_for_json(function: Any, *arguments: Any) -> dict[str, Any]:
+    """Like `call_for_text`, for a function that returns a JSON object."""
+    found: dict[str, Any] = json.loads(call_for_text(function, *arguments))
     return found
 
 

@@ -5,6 +5,7 @@ on each connection attempt.
 from __future__ import annotations
 
 from .._errors import InvalidConfig
+from .paths import check_not_key_text
 
 
 def checked_address(value: object, field: str, whose: str = "") -> str:
@@ -14,6 +15,7 @@ def checked_address(value: object, field: str, whose: str = "") -> str:
     shown = f"{value!r} (the address of {whose})" if whose else repr(value)
     if not isinstance(value, str):
         raise InvalidConfig(f'{field}: {shown} must be a string of the form "host:port"', field=field, value=value)
+    check_not_key_text(field, value)
     if "://" in value or value != value.strip() or len(value.split()) > 1:
         scheme, found, _ = value.partition("://")
         extra = f"a {scheme}:// prefix" if found else "whitespace"

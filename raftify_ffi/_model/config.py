@@ -17,18 +17,20 @@ from typing import Any, Final
 from .._errors import InvalidConfig
 from .._ffi.config import NativeConfig, as_text
 from .._ffi.durations import Duration
+from .._util.key_text import without_credentials
+from .credentials import Credential, Credentials, hidden
 from .native_config import checked, invalid, kinds_of
 from .paths import check_not_key_text
 from .peers import InitialRole, Peer, Peers, checked_peers
 from .raft_config import LEGACY_OPTIONS, RaftConfig
-from .setting_names import explains_unknown_names
+from .setting_names import TOKEN_ADVICE, explains_unknown_names
 from .sizes import DEFAULT_MAX_PROPOSAL_BYTES, Size
 from .tls import TlsConfig, checked_tls
 
 _log = logging.getLogger("raftify")
 
-#: The parameters of `Config` that hold other settings or members, and are passed to the engine separately.
-_NESTED_SETTINGS: Final = ("raft_config", "tls", "initial_peers")
+#: The parameters of `Config` that hold other settings, members or credentials, and are passed to the engine separately.
+_NESTED_SETTINGS: Final = ("raft_config", "initial_peers", "tls", "secret", "secret_file", "insecure")
 #: The parameters of `Config` that exist only for compatibility with raftify-py.
 _LEGACY_SETTINGS: Final = (
     "save_compacted_logs",
@@ -100,8 +102,15 @@ class Config:
         cluster_id: The cluster's name. Initial members with different names reject each other.
         initial_peers: The initial members, used if `Raft.build` gets no `peers`.
         listen_addr: The address to listen on, if it differs from the one that others connect to.
-        tls: The node's certificates. Without them, connections are not encrypted, and anyone who can reach the
-            node's port can read and change everything.
+        secret: The cluster's secret, from `raftify_cli secret new`, or a list of secrets during a rotation. It
+            authenticates and encrypts every connection. The default is the variable `RAFTIFY_SECRET`. A `Config` that
+            has one never shows it, and cannot be pickled.
+        secret_file: The path of a file that holds the secrets. The node reads it again when it changes. The default
+            is the variable `RAFTIFY_SECRET_FILE`.
+        insecure: Whether to accept callers without a credential, who can then read and change everything. A node
+            that listens beyond loopback needs a secret, certificates or this. The default is the variable
+            `RAFTIFY_INSECURE`.
+        tls: The node's certificates, in place of a secret. With them, the node ignores those variables.
         raft_config: Election timing and other Raft protocol options.
         tick_interval: The length of a tick, the unit of time in `RaftConfig`. A short `election_timeout` lowers the
             default.
@@ -219,7 +228,13 @@ class Config:
         disk_reserve: Size | None = None,
         changed_code: str = _REFUSE_BY_DEFAULT,
         accept_code: str | None = None,
+        secret: Credential | None = None,
+        secret_file: str | os.PathLike[str] | None = None,
+        insecure: bool | None = None,
     ) -> None:
+        self.secret = secret = hidden("secret", secret)  # also for tracebacks that list variables
+        self.secret_file = secret_file
+        self.insecure = insecure
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
         self.tls = checked_tls(tls)
@@ -306,14 +321,15 @@ class Config:
                 )
 
     def settings(self) -> dict[str, Any]:
-        """Returns the settings that were given, under the engine's names for them."""
+        """Returns the settings that were given, under the engine's names for them. It leaves out `secret`."""
         given = {
             name: checked(name, kind, getattr(self, name))
             for name, kind in _SETTINGS.items()
             if getattr(self, name) is not None
         }
-        certificates = self.tls.settings() if self.tls is not None else {}
-        return {**given, **certificates, **self.raft_config.settings(self.tick_interval)}
+        credentials = credentials_of(self).settings()
+        credentials.pop("secret", None)
+        return {**given, **credentials, **self.raft_config.settings(self.tick_interval)}
 
     def changes_to(self, other: Config) -> dict[str, str]:
         """Returns the settings that differ in `other`, formatted for the engine. Raises `InvalidConfig` if one of them
@@ -322,7 +338,7 @@ class Config:
         if not isinstance(other, Config):
             raise invalid("cfg", other, "must be a Config")
         other.validate()
-        before, after = self.settings(), other.settings()
+        before, after = engine_settings(self), engine_settings(other)
         changed = [name for name in {**before, **after} if before.get(name) != after.get(name)]
         changed += [name for name in _PYTHON_ONLY_SETTINGS if getattr(self, name) != getattr(other, name)]
         for name in changed:
@@ -339,10 +355,14 @@ class Config:
         """Returns the settings as a native configuration object, for internal use. Raises `InvalidConfig` if they are
         invalid.
         """
-        return NativeConfig(self.settings())
+        return NativeConfig(engine_settings(self))
 
     def __repr__(self) -> str:
-        return f"Config({', '.join(f'{name}={value!r}' for name, value in self.__dict__.items())})"
+        settings = ", ".join(f"{name}={value!r}" for name, value in self.__dict__.items())
+        return without_credentials(f"Config({settings})")
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        super().__setattr__(name, hidden(name, value) if name == "secret" else value)
 
     def __eq__(self, other: object) -> bool:
         return self.__dict__ == other.__dict__ if isinstance(other, Config) else NotImplemented
@@ -396,6 +416,16 @@ class Config:
         return cls.from_dict(read_toml(path))
 
 
+def credentials_of(config: Config) -> Credentials:
+    return Credentials.of(config.tls, secret=config.secret, secret_file=config.secret_file, insecure=config.insecure)
+
+
+def engine_settings(config: Config) -> dict[str, Any]:
+    """Like `Config.settings`, with the secret."""
+    settings = config.settings()
+    return settings if config.secret is None else {**settings, "secret": config.secret}
+
+
 def _election_timeout(config: Config) -> float:
     settings = config.settings()
     ticks = settings.get("election_tick", _DEFAULT_ELECTION_TICKS)
@@ -425,10 +455,13 @@ def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:
             text = file.read().decode("utf-8-sig")
         settings: dict[str, Any] = toml.loads(text.replace("\r\n", "\n"))
     except UnicodeDecodeError as error:
-        raise InvalidConfig(f"{os.fspath(path)}: the file must be saved as UTF-8: {error}") from error
+        problem = f"the file must be saved as UTF-8: {error}"
     except toml.TOMLDecodeError as error:
-        raise InvalidConfig(f"{os.fspath(path)}: invalid TOML: {error}{_lookalike_hint(text, error)}") from error
-    return settings
+        problem = f"invalid TOML: {error}{_lookalike_hint(text, error)}"
+    else:
+        return settings
+    # Those errors hold the whole file, which may contain the secret, so neither becomes the cause of this one.
+    raise InvalidConfig(f"{os.fspath(path)}: {problem}")
 
 
 #: The settings that are passed to the engine unchanged, with the kind of value that each takes. A setting that is None
@@ -478,6 +511,8 @@ def remedy(table: str, name: str, names: list[str]) -> str:
     """Returns advice for a setting name that is unknown in its table."""
     if name in ("peers", "nodes", "members"):
         return "the addresses of the initial members belong in the table [initial_peers]"
+    if name in ("token", "token_file"):
+        return TOKEN_ADVICE
     if name == "serve":
         return "only raftify_cli serve reads the table [serve]; remove it, or use a separate file"
     if name in ("id", "node_id"):
@@ -523,7 +558,8 @@ def _peer(key: object, given: object) -> Any:
         return given
     for name in given:
         if name not in ("addr", "role"):
-            _log.warning("initial_peers.%s: %r has no effect; a member has only addr and role", key, name)
+            shown = without_credentials(f"initial_peers.{key}: {name!r}")
+            _log.warning("%s has no effect; a member has only addr and role", shown)
     try:
         return Peer(given["addr"], InitialRole.from_str(given.get("role", "voter")))
     except (KeyError, ValueError) as error:

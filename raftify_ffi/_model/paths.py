@@ -10,7 +10,7 @@ from typing import Final
 
 from .._errors import InvalidConfig
 from .._ffi.logs import raft_log
-from .._util.key_text import KEY_TEXT_REASON, has_key_text
+from .._util.key_text import key_text_reason
 
 #: A first component that was meant to be expanded: `~user/`, `$HOME/` or `${HOME}/`.
 _UNEXPANDED_PREFIX: Final = re.compile(r"(~[^/]*|\$[A-Za-z_{][^/]*)/")
@@ -26,9 +26,9 @@ def unquoted(value: str) -> str:
 
 
 def check_not_key_text(setting: str, value: str) -> None:
-    """Raises `InvalidConfig` if a path or a name is the text of a key, which errors and logs would repeat."""
-    if has_key_text(value):
-        raise InvalidConfig(f"{setting}: {KEY_TEXT_REASON}", field=setting)
+    """Raises `InvalidConfig` if a path or a name is a key, a secret or a token, which errors and logs would repeat."""
+    if reason := key_text_reason(value):
+        raise InvalidConfig(f"{setting}: {reason}", field=setting)
 
 
 def expand_path(setting: str, path: str | os.PathLike[str], *, holding: str | None = None) -> str:

@@ -19,6 +19,7 @@ _USAGE: Final = {
     "RaftConfig": "Config(raft_config=RaftConfig({name}=…))",
     "TlsConfig": "Config(tls=TlsConfig({name}=…))",
 }
+TOKEN_ADVICE: Final = "a token is for clients; give a node the cluster's secret, as secret or secret_file"
 
 
 class _UnknownSetting(InvalidConfig, TypeError):
@@ -49,6 +50,9 @@ def _advice(class_name: str, name: str) -> str:
 
     if name in ("peers", "nodes", "members"):
         return "pass the initial members to Raft.build, or write Config(initial_peers=…)"
+
+    if name in ("token", "token_file"):
+        return TOKEN_ADVICE
 
     import difflib  # a client needs it only for this error
 

@@ -215,9 +215,9 @@ class Status:
     quota: QuotaStatus | None = None
     #: The release of this package that the node runs. None if it is not running, or is too old to report it.
     release: str | None = None
-    #: When the node's certificate chain expires, as a Unix time. None without TLS.
+    #: When the node's certificate chain expires, as a Unix time. None without certificate files.
     certificate_expires: int | None = None
-    #: When the warnings about `certificate_expires` begin. None without TLS, or if the node is too old to report it.
+    #: When the warnings about `certificate_expires` begin. None without them, or if the node is too old to report it.
     certificate_renewal_due: int | None = None
     #: A condition that the store reports. For SQL, it names a transaction that has held the write lock for seconds.
     #: For a class, it lists the warnings about its code.
@@ -246,6 +246,9 @@ class Status:
     #: Whether such rejections have continued for 5 seconds, not counting calls with a timeout well below a second. It
     #: makes the cluster unhealthy.
     sustained_overload: bool = False
+    #: What the node requires of its callers: `"certificates"`, `"secret"`, `"secret_or_plaintext"` or `"plaintext"`.
+    #: None if the node is not running, or is too old to report it.
+    security: str | None = None
 
     @property
     def is_leader(self) -> bool:

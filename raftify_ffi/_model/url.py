@@ -12,14 +12,18 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from .._errors import InvalidArgument, InvalidConfig
 from .._ffi.durations import to_seconds
+from .._util.key_text import has_credential
 from .address import checked_address
+from .credentials import URL_OPTIONS, Credentials, misplaced_advice
 from .paths import check_not_key_text
-from .tls import TlsConfig, checked_tls
+from .tls import TlsConfig
 
 _FORM: Final = "use raftify://HOST:PORT?node=HOST:PORT&node=HOST:PORT"
+AUTHENTICATION_ADVICE: Final = "authenticate with RAFTIFY_TOKEN, the option token_file, or tls_cert, tls_key and tls_ca"
 SCHEMES: Final = ("raftify", "sqlite+raftify")
 _TLS_FILES: Final = ("tls_cert", "tls_key", "tls_ca")
-OPTIONS: Final = ("node", "timeout", "level", *_TLS_FILES, "tls_server_name")
+OPTIONS: Final = ("node", "timeout", "level", *_TLS_FILES, "tls_server_name", *URL_OPTIONS)
+_BOOLEANS: Final = {"on": True, "true": True, "1": True, "off": False, "false": False, "0": False}
 _NODE: Final = re.compile(r"(?:\[[^\s\[\],/@]+\]|[^\s\[\],/@:]+):([0-9]{1,5})")
 _PREFIX: Final = re.compile(r"[\w.-]{0,100}")
 
@@ -29,7 +33,7 @@ class ClusterUrl:
     """How to reach a cluster."""
 
     addrs: tuple[str, ...]
-    tls: TlsConfig | None = None
+    credentials: Credentials = field(default_factory=Credentials)
     #: The namespace of the kit's names, or "" for none.
     prefix: str = ""
     #: The default deadline of a call in seconds, or None if the URL sets none.
@@ -58,17 +62,21 @@ def is_url(text: object) -> bool:
 
 def parse_url(url: str, extra_options: Sequence[str] = ()) -> ClusterUrl:
     """Parses a URL, which may have `extra_options` besides the common ones. Raises `InvalidConfig` if it is invalid."""
+    if has_credential(unquote(url)):
+        raise _invalid(f"the URL contains a secret or token, which logs would show; {misplaced_advice('token')}")
     check_not_key_text("addr", unquote(url))
     try:
         parts = urlsplit(url.strip())
     except ValueError as error:
         raise _invalid(f"the URL is invalid ({error}); {_FORM}") from None
     if "@" in parts.netloc:  # the message leaves out the URL, which may contain a password
-        raise _invalid("the URL has a user name; clients authenticate with tls_cert, tls_key and tls_ca")
+        raise _invalid(f"the URL has a user name; {AUTHENTICATION_ADVICE}")
     if parts.scheme not in SCHEMES or parts.fragment:
         raise _invalid(f"{url!r} is not the URL of a cluster; {_FORM}")
     addrs, options, known = [parts.netloc], {}, (*OPTIONS, *extra_options)
     for name, value in parse_qsl(parts.query, keep_blank_values=True):
+        if name in ("token", "secret"):
+            raise _invalid(f"a URL cannot have the option {name}, which logs would show; {misplaced_advice(name)}")
         if name not in known:
             raise _invalid(f"the URL option {name!r} is unknown; the options are {', '.join(known)}")
         if name == "node":
@@ -88,10 +96,10 @@ def parse_url(url: str, extra_options: Sequence[str] = ()) -> ClusterUrl:
     level = options.get("level", "linearizable").lower()
     if level not in ("linearizable", "stale"):
         raise _invalid(f"level={options['level']!r}: it must be linearizable or stale")
-    return ClusterUrl(tuple(dict.fromkeys(addrs)), _tls(options), prefix, timeout, extra, level == "stale")
+    return ClusterUrl(tuple(dict.fromkeys(addrs)), _credentials(options), prefix, timeout, extra, level == "stale")
 
 
-def cluster_of(addrs: Sequence[str], tls: TlsConfig | None) -> ClusterUrl:
+def cluster_of(addrs: Sequence[str], credentials: Credentials) -> ClusterUrl:
     """Validates the arguments of a client: one URL, or any number of addresses."""
     if not addrs:
         raise InvalidArgument("no address was given; pass the host:port of at least one node")
@@ -103,15 +111,32 @@ def cluster_of(addrs: Sequence[str], tls: TlsConfig | None) -> ClusterUrl:
             )
             raise InvalidConfig(text, field="addr", value=addr)
     if not any(map(is_url, addrs)):
-        return ClusterUrl(tuple(checked_address(addr, "addr") for addr in addrs), checked_tls(tls))
+        return ClusterUrl(tuple(checked_address(addr, "addr") for addr in addrs), credentials)
     if len(addrs) > 1:
         raise _invalid(f"a URL must be the only address; to list more nodes, {_FORM}")
     url = parse_url(addrs[0])
     if url.timeout == 0:
         raise _invalid("the URL option timeout is 0, so every call would fail; use a longer one, or remove it")
-    if checked_tls(tls) is not None and url.tls not in (None, tls):
-        raise _invalid("the URL and the TLS settings name different certificates; remove one of them")
-    return replace(url, tls=url.tls or tls)
+    return replace(url, credentials=combined(url.credentials, credentials))
+
+
+def combined(of_url: Credentials, given: Credentials) -> Credentials:
+    """Returns a URL's credentials together with those of a client's arguments, which must not contradict them."""
+    arguments = given.arguments()
+    for name, value in of_url.arguments().items():
+        if arguments.get(name, value) == value:
+            continue
+        if name == "tls":
+            raise _invalid("the URL and the TLS settings name different certificates; remove one of them")
+        raise _invalid(f"the URL and the argument {name} have different values; remove one of them")
+    return replace(of_url, **arguments)
+
+
+def flag_option(name: str, value: str) -> bool:
+    """Returns the value of an option that is on or off. Raises `InvalidConfig` if it is neither."""
+    if value.lower() not in _BOOLEANS:
+        raise _invalid(f"{name}={value!r}: it must be on or off")
+    return _BOOLEANS[value.lower()]
 
 
 def duration_option(name: str, value: object) -> float:
@@ -120,6 +145,15 @@ def duration_option(name: str, value: object) -> float:
     if not 0 <= seconds < math.inf:
         raise _invalid(f"{name}={value!r}: it must be a number of seconds, or a duration such as 500ms or 1h30m")
     return seconds
+
+
+def _credentials(options: Mapping[str, str]) -> Credentials:
+    return Credentials.of(
+        _tls(options),
+        token_file=options.get("token_file"),
+        secret_file=options.get("secret_file"),
+        insecure=flag_option("insecure", options["insecure"]) if "insecure" in options else None,
+    )
 
 
 def _tls(options: Mapping[str, str]) -> TlsConfig | None:

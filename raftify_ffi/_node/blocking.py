@@ -19,6 +19,7 @@ from .._errors import Closed, Forked, LeadershipLost, RaftError, RaftTimeout, pl
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
+from .._model.credentials import Credential, Credentials, FilePath
 from .._model.events import Event, EventStream
 from .._model.native_config import checked
 from .._model.status import Status
@@ -293,11 +294,15 @@ class BlockingRaft(BlockingClient, Generic[S]):
         peer_addr: str | None = None,
         timeout: Timeout = DEFAULT,
         tls: TlsConfig | None = None,
+        secret: Credential | None = None,
+        secret_file: FilePath | None = None,
+        insecure: bool | None = None,
         log_dir: str | os.PathLike[str] | None = None,
     ) -> ClusterJoinTicket:
         """Reserves an id in a running cluster, and returns the ticket for `join`, like `Raft.request_id`."""
         own_addr, peers = split_addresses(addrs, raft_addr, peer_addr)
-        with BlockingClient(*peers, tls=tls) as client:
+        credentials = Credentials.of(tls, secret=secret, secret_file=secret_file, insecure=insecure).as_node()
+        with BlockingClient(*peers, **credentials.arguments()) as client:
             request = partial(request_id, raft_addr=own_addr, timeout=timeout, log_dir=log_dir)
             return client._run_on_client("request_id()", request)
 
@@ -313,7 +318,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
     ) -> BlockingRaft[T]:
         """Starts a node on its own thread as a member of an existing cluster, like `Raft.join_cluster`."""
         join = ClusterJoin(Raft, raft_addr, store, cfg, seeds, timeout, replace)
-        with BlockingClient(*seeds, tls=join.config.tls) as client:
+        with BlockingClient(*seeds, **join.credentials.arguments()) as client:
             ticket = client._run_on_client("join_cluster()", join.get_ticket)
 
         raft = join.build(ticket)

@@ -14,7 +14,7 @@ from .._errors import InvalidArgument, MembershipError
 from .._ffi.logs import raft_log
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._model.address import checked_node_id
-from .._model.config import Config
+from .._model.config import Config, credentials_of
 from .._model.events import EventStream, PeerRefused
 from .._model.peers import Peers
 from .._model.status import Status
@@ -50,6 +50,7 @@ class ClusterJoin(Generic[S]):
             raise InvalidArgument(f"seeds={seeds!r}: seeds must be a list of addresses, as in seeds=[{seeds!r}]")
         # Validate the arguments before consuming an id.
         self.config = kind(1, raft_addr, store, cfg, Peers()).config
+        self.credentials = credentials_of(self.config).as_node()
         self._replace = None if replace is None else checked_node_id(replace, "replace")
 
         self._kind = kind
@@ -107,7 +108,7 @@ class ClusterJoin(Generic[S]):
 
     async def _become_member(self, raft: Raft[S], ticket: ClusterJoinTicket) -> None:
         if self._replace is not None and not _is_member(ticket):
-            async with RaftServiceClient.connect(*self._seeds, tls=self.config.tls) as client:
+            async with RaftServiceClient.connect(*self._seeds, **self.credentials.arguments()) as client:
                 await client.members.replace(self._replace, raft.node_id, raft.addr, timeout=self._time_left())
         await raft.join(ticket, timeout=DEFAULT if self._has_default_timeout else self._time_left())
 

@@ -16,7 +16,7 @@ from .._ffi.event_queue import Answer
 from .._ffi.node import NativeNode, NodeRequest
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.address import local_address
-from .._model.config import Config
+from .._model.config import Config, credentials_of
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store_interface import Store
@@ -34,7 +34,7 @@ class NodeCaller(Caller):
 
     def __init__(self, node_id: int, config: Config, store: Any, node_store: Store, routes: Routes) -> None:
         """`store` is the application's object, and `node_store` is what the node calls."""
-        super().__init__(routes, config.tls)
+        super().__init__(routes, credentials_of(config).as_node())
         self._node_id, self._store = node_id, store
         self._node_store = node_store
         self.config = config

@@ -27,7 +27,8 @@ from .._legacy.aliases import also
 from .._legacy.eraftpb import encode_message
 from .._legacy.messages import Message
 from .._model.address import checked_address, checked_node_id
-from .._model.config import Config
+from .._model.config import Config, credentials_of
+from .._model.credentials import Credential, Credentials, FilePath
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.events import EventStream
 from .._model.members import Change, MemberChanges
@@ -38,7 +39,7 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Role, SnapshotInfo, Status
 from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket, ticket_for_node
-from .._model.tls import TlsConfig, pinned
+from .._model.tls import TlsConfig
 from .._model.watch import Watch
 from .._replicated.api.classes import Method, P, Query, R
 from .._telemetry.metrics import metrics_of
@@ -341,7 +342,7 @@ class Raft(Generic[S]):
             raise InvalidArgument(f"node {self._node_id} {what}")
         limit = seconds(timeout, None)
 
-        self._caller.tls = pinned(self.config.tls)
+        self._caller.credentials = credentials_of(self.config).as_node().pinned()
         lifecycle = Lifecycle(
             self._node_id,
             self._raft_addr,
@@ -368,7 +369,7 @@ class Raft(Generic[S]):
         node = lifecycle.node
         tasks = lifecycle.host.services.spawn_tasks(self, self._caller)
         if self.config.replace_lost_voters is not None:
-            work = replace_lost_voters(node, self.members, self._caller.tls, self.config.replace_lost_voters)
+            work = replace_lost_voters(node, self.members, self._caller.credentials, self.config.replace_lost_voters)
             tasks.append(node.spawn("voter_replacement", "the voter replacement", work))
         return tasks
 
@@ -769,7 +770,7 @@ class Raft(Generic[S]):
 
         refuse_inside_store("join_cluster()")
         join = ClusterJoin(cast("type[Raft[T]]", cls), raft_addr, store, cfg, seeds, timeout, replace)
-        async with RaftServiceClient.connect(*seeds, tls=join.config.tls) as client:
+        async with RaftServiceClient.connect(*seeds, **join.credentials.arguments()) as client:
             ticket = await join.get_ticket(client)
 
         raft = join.build(ticket)
@@ -783,6 +784,9 @@ class Raft(Generic[S]):
         peer_addr: str | None = None,
         timeout: Timeout = DEFAULT,
         tls: TlsConfig | None = None,
+        secret: Credential | None = None,
+        secret_file: FilePath | None = None,
+        insecure: bool | None = None,
         log_dir: str | os.PathLike[str] | None = None,
     ) -> ClusterJoinTicket:
         """Reserves an id in a running cluster, and returns the ticket that a new node needs to `join`.
@@ -800,13 +804,15 @@ class Raft(Generic[S]):
         Without `log_dir`, a new node gets a provisional ticket too, and `build` raises the cluster's error. With
         `timeout=None`, this call waits for the cluster, even if the cluster is waiting for this node.
 
-        If the cluster uses TLS, pass the new node's certificates as `tls`.
+        If the node's `Config` has `secret`, `secret_file`, `insecure` or `tls`, pass the same here. The variables apply
+        as they do to the node.
         """
         from .._client.client import RaftServiceClient
 
         refuse_inside_store("request_id()")
         own_addr, peers = split_addresses(addrs, raft_addr, peer_addr)
-        async with RaftServiceClient.connect(*peers, tls=tls) as client:
+        credentials = Credentials.of(tls, secret=secret, secret_file=secret_file, insecure=insecure).as_node()
+        async with RaftServiceClient.connect(*peers, **credentials.arguments()) as client:
             return await request_id(client, own_addr, timeout, log_dir)
 
     async def join(

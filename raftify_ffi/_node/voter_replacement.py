@@ -24,9 +24,9 @@ from typing import Final, NamedTuple
 
 from .._errors import Closed, RaftError
 from .._ffi.logs import raft_log
+from .._model.credentials import Credentials
 from .._model.members import MemberChanges
 from .._model.status import PeerStatus, Role, Status
-from .._model.tls import TlsConfig
 from .running import RunningNode
 
 #: The longest poll interval in seconds, and the minimum number of polls within the configured period.
@@ -87,7 +87,9 @@ class LostVoters:
         )
 
 
-async def replace_lost_voters(node: RunningNode, members: MemberChanges, tls: TlsConfig | None, limit: float) -> None:
+async def replace_lost_voters(
+    node: RunningNode, members: MemberChanges, credentials: Credentials, limit: float
+) -> None:
     """Replaces lost voters until the node stops."""
     lost = LostVoters(limit)
     ended = asyncio.ensure_future(node.ended.wait())
@@ -95,7 +97,7 @@ async def replace_lost_voters(node: RunningNode, members: MemberChanges, tls: Tl
         while not ended.done():
             await asyncio.wait([ended], timeout=lost.look_every)
             found = None if ended.done() else lost.look(node.status(), time.monotonic())
-            if found is None or await _replace(node, members, tls, found, limit):
+            if found is None or await _replace(node, members, credentials, found, limit):
                 node.tasks.succeeded("voter_replacement")
             else:
                 await asyncio.wait([ended], timeout=min(_RETRY_DELAY_S, limit))
@@ -104,7 +106,7 @@ async def replace_lost_voters(node: RunningNode, members: MemberChanges, tls: Tl
 
 
 async def _replace(
-    node: RunningNode, members: MemberChanges, tls: TlsConfig | None, found: Replacement, limit: float
+    node: RunningNode, members: MemberChanges, credentials: Credentials, found: Replacement, limit: float
 ) -> bool:
     """Tries the replacement, and returns whether it succeeded. The reason is logged either way."""
     status = node.status()
@@ -112,7 +114,7 @@ async def _replace(
     voter, learner = (f"node {one} ({status.peers[one].addr})" for one in (found.voter, found.learner))
     failure = None
     try:
-        if witness := await _who_is_connected(tls, status, found):
+        if witness := await _who_is_connected(credentials, status, found):
             failure = (
                 f"{voter} will not be replaced: this leader has not heard from it for {limit:g} s, but node {witness} "
                 "is connected to it; check the network between them"
@@ -135,12 +137,12 @@ async def _replace(
     return True
 
 
-async def _who_is_connected(tls: TlsConfig | None, status: Status, found: Replacement) -> int | None:
+async def _who_is_connected(credentials: Credentials, status: Status, found: Replacement) -> int | None:
     """Returns a healthy voter that is connected to the lost one, or None. Raises if a healthy voter does not reply."""
     from .._client.client import RaftServiceClient
 
     for witness in found.witnesses:
-        async with RaftServiceClient.connect(status.peers[witness].addr, tls=tls) as client:
+        async with RaftServiceClient.connect(status.peers[witness].addr, **credentials.arguments()) as client:
             peer = (await client.status(timeout=_STATUS_TIMEOUT_S)).peers.get(found.voter)
         if peer is not None and peer.connected:
             return witness

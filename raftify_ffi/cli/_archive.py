@@ -78,7 +78,7 @@ def _run(
     archiver = Archiver(
         _cluster.split_addrs([addr]),
         open_destination(destination),
-        tls=_cluster.chosen_tls(),
+        credentials=_cluster.chosen_credentials(),
         keep=keep or math.inf,
         interval=upload_interval,
         base_interval=base_interval,

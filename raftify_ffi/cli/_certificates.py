@@ -12,7 +12,7 @@ import os
 import re
 import shlex
 import warnings
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
-#: The name of the default client certificate, which has no role.
-CLIENT: Final = "client"
 CLIENT_ROLES: Final = ("admin", "client", "read-only")
 #: The major version that added `Certificate.not_valid_after_utc`.
 _OLDEST_CRYPTOGRAPHY: Final = 42
@@ -53,7 +51,7 @@ def parse_hosts(given: Sequence[str]) -> dict[str, list[str]]:
         name, equals, hosts = text.partition("=")
         if not equals or not hosts:
             raise _wrong(f"{text}: expected NAME=HOST, for example node-1=10.0.0.1")
-        if not _FILE_NAME_PATTERN.fullmatch(name) or name == CLIENT:
+        if not _FILE_NAME_PATTERN.fullmatch(name):
             raise _wrong(f"{text}: {name!r} cannot be used as a file name here; choose a name such as node-1")
         if name in found:
             raise _wrong(f"{text}: {name} is given twice; list its hosts together: {name}=HOST,HOST")
@@ -294,28 +292,19 @@ class Authority:
         _write(self.directory / f"{name}.pem", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
         return certificate
 
-    def has_client_roles(self) -> bool:
-        """Whether a certificate in the directory has the role of a client."""
-        for path in self.directory.glob("*-key.pem"):
-            certificate = self._certificate(path.name.removesuffix("-key.pem"))
-            if certificate is not None and _names_in(certificate)[1] in CLIENT_ROLES:
-                return True
-        return False
-
-    def provide(self, name: str, hosts: Sequence[str], role: str | None) -> dict[str, Any]:
+    def provide(self, name: str, hosts: Sequence[str], role: str) -> dict[str, Any]:
         """Makes the key and the certificate of that name, as far as they are missing."""
         certificate = self._certificate(name)
         if certificate is not None:
             its_hosts, its_role = _names_in(certificate)
             missing = sorted(set(hosts) - set(its_hosts))
-            # A certificate without a role has the rights of a node.
-            if missing or (role is not None and role != (its_role or "node")):
+            # A node's certificate needs no role.
+            if missing or role != (its_role or "node"):
                 problem = f"does not cover {', '.join(missing)}" if missing else f"does not have the role {role}"
                 raise CliError(
                     f"{self.directory / name}.pem: {problem}; remove it and run this command again to issue a new "
                     "certificate for the same key"
                 )
-            role = its_role
             if not (self.directory / f"{name}-key.pem").exists():
                 raise CliError(f"{self.directory / name}-key.pem is missing; restore it, or remove {name}.pem as well")
             made = False
@@ -325,11 +314,11 @@ class Authority:
             _check_curve(self.directory / "ca-key.pem", self._signer, "use another directory, to create a new CA")
             key, _ = self._key(name)
             _check_curve(self.directory / f"{name}-key.pem", key, "remove the file, and run this command again")
-            certificate, made = self._issue(name, hosts, role, key), True
+            certificate, made, its_role = self._issue(name, hosts, role, key), True, role
         return {
             "name": name,
             "hosts": list(hosts),
-            "role": role,
+            "role": its_role,
             "made": made,
             "until": f"{certificate.not_valid_after_utc:%Y-%m-%d}",
             "expired": certificate.not_valid_after_utc <= self._now,
@@ -398,7 +387,7 @@ def tls() -> None:
 def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], days: int, output: str | None) -> None:
     """Create a CA in DIR, and a certificate for each node and client.
 
-    Until you use --client, all clients share a certificate named `client`, which has no role and therefore all rights.
+    It creates only the certificates that you name. Each has a role: node for --host, and the given one for --client.
 
     Existing files are kept, so you can run the command again to add a node. If a certificate was removed, a new one
     is issued for the same key. No certificate outlasts the CA. If ca.pem has several CAs, the one of ca-key.pem signs.
@@ -406,7 +395,7 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
     if not hosts and not clients:
         raise InvalidUsage("--host is missing; name each node, for example --host node-1=10.0.0.1")
     nodes, folder = parse_hosts(hosts), Path(directory)
-    roles: Mapping[str, str | None] = parse_clients(clients, nodes)
+    roles = parse_clients(clients, nodes)
     try:
         import cryptography
     except ModuleNotFoundError as error:
@@ -422,8 +411,6 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         authority = Authority(folder, days)
-        if not roles and not authority.has_client_roles():
-            roles = {CLIENT: None}
         made = [authority.provide(name, its, "node") for name, its in nodes.items()]
         made += [authority.provide(name, [], role) for name, role in roles.items()]
     except OSError as error:
@@ -442,6 +429,8 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
             _render.paragraph(f"{who}: {'created' if one['made'] else 'already exists'}, valid until {one['until']}")
     if warning:
         _render.console().print(_render.styled(f"warning: {warning}", style="yellow"), soft_wrap=True)
+    if not roles:
+        _render.paragraph("For a client's certificate, run this command with --client NAME=ROLE, such as web=client.")
     _render.paragraph(
         f"Each node and client needs three files from {folder}: ca.pem, NAME.pem and NAME-key.pem. Do not copy "
         "ca-key.pem to the nodes."

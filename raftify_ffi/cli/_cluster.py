@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from .._errors import Refused
+from .._model.credentials import Credentials
+from .._model.paths import check_not_key_text
 from .._model.tls import TlsConfig
 from .._model.url import is_url
 from .._util.cancel_scope import cancel_all, within_seconds
@@ -35,6 +37,7 @@ _BOOTSTRAP_POLL_INTERVAL_S: Final = 0.05
 def parse_addr(text: str) -> tuple[str, int]:
     """Returns host and port of an address: `host:port` or `[v6]:port`. Raises `CliError` if it is
     none."""
+    check_not_key_text("ADDR", text)
     host, colon, port = text.rpartition(":")
     # Other things that are written before a port (a URL, several nodes) are refused here, because
     # the resolver would only say that they are "not known".
@@ -60,12 +63,21 @@ def split_addrs(values: Sequence[str]) -> list[str]:
 TLS_OPTIONS = {"--tls-cert": "cert", "--tls-key": "key", "--tls-ca": "ca", "--tls-server-name": "server_name"}
 
 
+def chosen_credentials() -> Credentials:
+    """Returns the credentials that the URL or the --tls options name. Without any, the engine reads its variables."""
+    url = _endpoints.chosen_url()
+    of_url = url.credentials if url else Credentials()
+    if of_url.tls is None and of_url.is_given():
+        return of_url
+    return dataclasses.replace(of_url, tls=chosen_tls())
+
+
 def chosen_tls(default: TlsConfig | None = None) -> TlsConfig | None:
     """Returns the certificates that the URL, the --tls options or the environment name, in that order."""
     context = click.get_current_context(silent=True)
     named: dict[str, Any] = (context.find_root().obj or {}).get("tls", {}) if context else {}
     url = _endpoints.chosen_url()
-    tls = (url.tls if url else None) or _tls_of_options(named) or default
+    tls = (url.credentials.tls if url else None) or _tls_of_options(named) or default
     # Other certificates must not lift a restriction of the configuration file.
     if tls and default and default.roles:
         tls = dataclasses.replace(tls, roles=default.roles)
@@ -131,7 +143,7 @@ async def connected(addrs: Sequence[str], timeout: float, *, session: bool = Fal
     from .._calls.caller import caller_of
     from .._client.client import RaftServiceClient
 
-    async with RaftServiceClient.connect(*alive, tls=chosen_tls(), session=session) as client:
+    async with RaftServiceClient.connect(*alive, session=session, **chosen_credentials().arguments()) as client:
         caller_of(client).is_stale = _endpoints.reads_stale()
         yield client
 

@@ -65,7 +65,7 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     A node's certificate, or an intermediate that it needs, adds a warning when it is due for renewal, and is unhealthy
     once it has expired. So is an SQL transaction that has blocked other writers for longer than write_timeout, a
     write-ahead log that another process keeps above max_wal_bytes, and a background task that keeps failing, such as
-    taking snapshots. An expired CA only adds a warning.
+    taking snapshots. An expired CA only adds a warning, and so does a node that has both a secret and insecure.
     A cluster that has kept rejecting calls for overload for 5 seconds is unhealthy too, unless only calls with a timeout
     well below a second fail.
 

@@ -77,6 +77,17 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     help="Address to listen on, such as 0.0.0.0:7001 in a container or behind NAT.  [default: this node's address in --peers]",
 )
 @_option(
+    "--secret-file",
+    type=click.Path(),
+    callback=_arguments.not_a_stream,
+    help="File with the cluster's secret, from `raftify_cli secret new`.  [default: $RAFTIFY_SECRET_FILE, or the secret in $RAFTIFY_SECRET]",
+)
+@_option(
+    "--insecure",
+    is_flag=True,
+    help="Accept callers without a credential, who can then read and change everything.  [default: $RAFTIFY_INSECURE]",
+)
+@_option(
     "--log-dir",
     type=click.Path(),
     callback=_arguments.not_a_stream,
@@ -149,6 +160,8 @@ def _serve(
     node_id: int | str,
     peers: tuple[str, ...],
     listen_addr: str | None,
+    secret_file: str | None,
+    insecure: bool,
     log_dir: str | None,
     file: dict[str, Any],
     state_quota: int | None,
@@ -166,8 +179,8 @@ def _serve(
 
         raftify_cli serve --id 1 --peers 1=ann:7001,2=bob:7001,3=eve:7001
 
-    Run the same command with --id 2 and --id 3 to start the other nodes. Applications connect with raftify_ffi.kit.
-    Without --peers, it runs a single node for experiments, and does not start on the data of a node with another
+    Run the same command with --id 2 and --id 3 to start the other nodes. All of them need the same
+    RAFTIFY_SECRET, unless they listen only on loopback. Applications connect with raftify_ffi.kit. Without --peers, it runs a single node for experiments, and does not start on the data of a node with another
     address.
 
     With --sql, the cluster is a replicated SQLite database for raftify_cli sql, raftify_ffi.dbapi and SQLAlchemy.
@@ -175,12 +188,13 @@ def _serve(
 
     Each option has an environment variable and a key in the table [serve] of --config: --log-dir is
     RAFTIFY_SERVE_LOG_DIR and log_dir. The command line takes precedence, then the environment, then the file.
-    For TLS, see raftify_cli --help. An unknown RAFTIFY_ variable gets a warning, or an error if it looks like a TLS
-    setting.
+    For certificates, see raftify_cli --help. An unknown RAFTIFY_ variable gets a warning, or an error if it looks like
+    a secret or a TLS setting that the node would run without.
 
     Ctrl-C, SIGTERM and SIGHUP shut the node down gracefully. To keep it running after you log out, use nohup.
     """
     from .. import Config, kit, run
+    from .._model.config import credentials_of
 
     if sql_settings and not sql:
         raise click.UsageError("--sql-setting needs --sql")
@@ -210,8 +224,12 @@ def _serve(
         if election_timeout is not None:
             config.raft_config = replace(config.raft_config, election_timeout=election_timeout, election_tick=None)
             config.validate()
+        if secret_file is not None:
+            config.secret, config.secret_file = None, secret_file
+        if context.get_parameter_source("insecure") is not ParameterSource.DEFAULT:
+            config.insecure = insecure
         config.tls = _cluster.chosen_tls(config.tls)
-        check_variables(context, has_tls=config.tls is not None)
+        check_variables(context, credentials_of(config))
         if not peers and not config.initial_peers:
             _check_default_peers(config.log_dir, node_id)
             peers = (_DEFAULT_PEERS,)

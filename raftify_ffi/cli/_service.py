@@ -27,7 +27,7 @@ async def connected(addr: str) -> AsyncIterator[Shared]:
     from .. import kit
 
     targets = [addr] if is_url(addr) else dict.fromkeys([*alive, *addrs])
-    async with kit.connect(*targets, tls=_cluster.chosen_tls()) as shared:
+    async with kit.connect(*targets, **_cluster.chosen_credentials().arguments()) as shared:
         yield shared
 
 

@@ -118,7 +118,7 @@ def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
     from .._sql.client.sessions import Settings
 
     asyncio.run(_cluster.first_alive(addrs, timeout))
-    settings = Settings(addrs, _cluster.chosen_tls(), timeout, pragmas={"foreign_keys": 1})
+    settings = Settings(addrs, _cluster.chosen_credentials(), timeout, pragmas={"foreign_keys": 1})
     settings.is_stale = _endpoints.reads_stale()
     if (url := _endpoints.chosen_url()) is not None and "statement_timeout" in url.options:
         settings.statement_timeout = duration_option("statement_timeout", url.options["statement_timeout"])

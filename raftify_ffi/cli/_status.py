@@ -61,7 +61,7 @@ class View:
     known: Mapping[str, int] = field(default_factory=dict)
     #: The members that did not catch up with the leader in time, each with a description.
     behind: Mapping[int, str] = field(default_factory=dict)
-    #: The addresses that gave no status because of a certificate, ours or theirs. Something is running there.
+    #: The addresses that gave no status because of a credential, ours or theirs. Something is running there.
     rejecting: Collection[str] = ()
     #: The Unix time before the first connection was made.
     connected_at: float | None = None
@@ -312,7 +312,8 @@ class View:
         """Returns whether the cluster is healthy, and why."""
         members = self.members_only()
         verdict = members.verdict_of_all()
-        verdict = verdict._replace(summary="; ".join([verdict.summary, *members._slow_member_warnings()]))
+        warnings = [*members._slow_member_warnings(), *members._plaintext_warnings()]
+        verdict = verdict._replace(summary="; ".join([verdict.summary, *warnings]))
         if ignored := [addr for addr in self.answers if addr not in members.answers]:
             return verdict._replace(summary=f"{verdict.summary}; ignored, not a member: {', '.join(ignored)}")
         return verdict
@@ -320,6 +321,15 @@ class View:
     def _slow_member_warnings(self) -> list[str]:
         slow = {member.node_id: member for status in self.statuses for member in status.slow_members}
         return [f"warning: {slow[node]}" for node in sorted(slow)]
+
+    def _plaintext_warnings(self) -> list[str]:
+        nodes = sorted({status.node_id for status in self.statuses if status.security == "secret_or_plaintext"})
+        if not nodes:
+            return []
+        return [
+            f"warning: callers without a credential still have all rights on {_differences.nodes(nodes)}, so remove "
+            "the setting insecure (RAFTIFY_INSECURE) once every node has the secret and every client a token"
+        ]
 
     def verdict_of_all(self) -> Verdict:
         """Like `verdict`, but counts every address as a member."""

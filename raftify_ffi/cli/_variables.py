@@ -11,7 +11,9 @@ from typing import Final
 import click
 
 from .._ffi.logs import raft_log
+from .._model.credentials import SECRET_VARIABLES, VARIABLES, Credentials, is_any_set
 from .._model.paths import unquoted
+from .._util.key_text import has_credential, without_credentials
 from ._exit import InvalidUsage
 
 SERVE_PREFIX: Final = "RAFTIFY_SERVE_"
@@ -21,7 +23,7 @@ _OTHER_VARIABLES: Final = (
     "RAFTIFY_ENDPOINTS",
     "RAFTIFY_FFI_LIBRARY",
     "RAFTIFY_SQL_HISTORY",
-    "RAFTIFY_TOKEN",
+    *VARIABLES,
 )
 #: Matches the `NAME=value` that Kubernetes sets for each service in the namespace, such as `raftify-serve`.
 _SERVICE_LINK: Final = (
@@ -44,31 +46,47 @@ class VariableOption(click.Option):
         return unquoted(value) or None
 
 
-def check_variables(context: click.Context, *, has_tls: bool) -> None:
+def check_variables(context: click.Context, credentials: Credentials) -> None:
     """Logs a warning for each `RAFTIFY_` variable that nothing reads. Values are never shown, because they may be secret.
 
     Raises `CliError` if ignoring one could leave the node more open than its operator intended.
     """
     options = [*context.command.params, *context.find_root().command.params]
     known = {*_OTHER_VARIABLES, *(str(option.envvar) for option in options if option.envvar)}
+    has_tls = credentials.tls is not None
+    is_secured = credentials.is_given() or is_any_set(SECRET_VARIABLES)
     rejected = []
     for given, value in sorted(os.environ.items()):
         name = re.sub(r"\W", "_", given.strip("\ufeff \t").upper())
         if given in known or not name.startswith(_PREFIX) or re.match(_SERVICE_LINK, f"{given}={value}"):
             continue
+        shown = without_credentials(ascii(given)[1:-1])
+        if (not is_secured or name.startswith(SERVE_PREFIX)) and _looks_like_secret(_stem(name), unquoted(value)):
+            raise InvalidUsage(
+                f"{shown}: the node did not start, because it would ignore what looks like its secret; rename the "
+                f"variable to {' or '.join(SECRET_VARIABLES)}, or unset it"
+            )
+
         # Applications may use the prefix too, for example for the directory of the certificates.
         may_weaken_tls = not has_tls or name.startswith(SERVE_PREFIX) or "ROLE" in name
         if may_weaken_tls and unquoted(value) and re.search(_TLS_NAME, _stem(name)):
-            rejected.append(ascii(given)[1:-1])
+            rejected.append(shown)
         else:
             message = "ignoring the unknown environment variable %s; %s"
-            raft_log.warning(message, ascii(given)[1:-1], _advice(name, known))
+            raft_log.warning(message, shown, _advice(name, known))
     if rejected:
         names = ", ".join(sorted(name for name in known if name.startswith(f"{_PREFIX}TLS_")))
         raise InvalidUsage(
             f"{', '.join(rejected)}: the node did not start, because it would ignore what looks like a TLS setting; "
             f"unset it, and use {names}, or the table [tls] of --config"
         )
+
+
+def _looks_like_secret(stem: str, value: str) -> bool:
+    if not value:
+        return False
+    is_named_so = any(difflib.get_close_matches(word, ["SECRET", "SECRETFILE"], cutoff=0.8) for word in stem.split("_"))
+    return is_named_so or (has_credential(value) and "raftify-secret-" in value)
 
 
 def _stem(name: str) -> str:
@@ -78,7 +96,7 @@ def _stem(name: str) -> str:
 def _advice(name: str, known: Collection[str]) -> str:
     from .._model.config import table_of
 
-    stem, by_stem = _stem(name), {_stem(one): one for one in known}
+    stem, by_stem = _stem(name), {_stem(one): one for one in (*sorted(known), *VARIABLES)}
     if stem not in by_stem and (table := table_of(stem.lower())) is not None:
         return f"set {stem.lower()} in {f'the table {table} of ' if table else ''}the file of --config"
     if alike := difflib.get_close_matches(stem, by_stem, 1, cutoff=0.7):

@@ -13,6 +13,7 @@ from .._ffi.logs import loggers_of
 from .._ffi.timeouts import DEFAULT, Timeout
 from .._legacy.aliases import also
 from .._model.config import Config
+from .._model.credentials import Credential, FilePath
 from .._model.peers import Peers
 from .._model.ticket import contacts_of
 from .._model.tls import TlsConfig
@@ -148,6 +149,9 @@ class Raft(_node.Raft[S]):
         peer_addr: str | None = None,
         timeout: Timeout = DEFAULT,
         tls: TlsConfig | None = None,
+        secret: Credential | None = None,
+        secret_file: FilePath | None = None,
+        insecure: bool | None = None,
         log_dir: str | os.PathLike[str] | None = None,
     ) -> ClusterJoinTicket:
         """Reserves an id in a running cluster, and returns the ticket that a new node joins with.
@@ -159,7 +163,15 @@ class Raft(_node.Raft[S]):
         given = [addr for addr in addrs if isinstance(addr, str)]
         return as_ticket(
             await _node.Raft.request_id(
-                *given, raft_addr=raft_addr, peer_addr=peer_addr, timeout=timeout, tls=tls, log_dir=log_dir
+                *given,
+                raft_addr=raft_addr,
+                peer_addr=peer_addr,
+                timeout=timeout,
+                tls=tls,
+                secret=secret,
+                secret_file=secret_file,
+                insecure=insecure,
+                log_dir=log_dir,
             )
         )
 

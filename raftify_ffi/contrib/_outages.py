@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -21,6 +21,7 @@ from .. import (
     TlsError,
     kit,
 )
+from .._model.credentials import URL_OPTIONS, misplaced_advice
 from .._util.escape import escape
 
 _OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
@@ -47,6 +48,16 @@ def connection_errors() -> Iterator[None]:
         if not is_unavailable(error):
             raise
         raise ClusterUnavailable(error.message, committed=error.committed, retryable=error.retryable) from error
+
+
+def reject_credentials(options: Iterable[str], setting: str, config_error: type[Exception]) -> None:
+    """Raises `config_error` if a framework's options name a credential. Ignoring it could select one with more rights."""
+    for given in options:
+        name = str(given).lower()
+        if name in ("token", "secret"):
+            raise config_error(f"{setting} cannot have {given!r}; {misplaced_advice(name)}")
+        if name in URL_OPTIONS:
+            raise config_error(f"{setting} cannot have {given!r}; add {name}=… to the URL instead")
 
 
 def check_cluster(url: str, setting: str, config_error: type[Exception], logger: logging.Logger) -> None:

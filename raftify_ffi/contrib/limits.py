@@ -18,13 +18,13 @@ import hashlib
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 from .. import RaftError, Refused, kit
 from .._util.frameworks import requiring
-from ._outages import check_cluster
+from ._outages import check_cluster, reject_credentials
 from ._upgrades import NewCommands
 
 with requiring("limits"):
@@ -44,7 +44,8 @@ _MAX_TTL_S: Final = 1e9
 _MAX_LIMIT: Final = (1 << 63) - 1
 
 
-def _check_url(url: str) -> None:
+def _check_settings(url: str, options: Iterable[str]) -> None:
+    reject_credentials(options, "the options of the rate limit storage", ConfigurationError)
     check_cluster(url, "the URL of the rate limit storage", ConfigurationError, logger)
 
 
@@ -127,10 +128,15 @@ class RaftifyStorage(
     STORAGE_SCHEME = ["raftify"]  # noqa: RUF012
 
     def __init__(
-        self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", fail_fast: bool = True, **_: object
+        self,
+        uri: str,
+        wrap_exceptions: bool = True,
+        key_prefix: str = "limits",
+        fail_fast: bool = True,
+        **options: object,
     ) -> None:
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
-        _check_url(uri)
+        _check_settings(uri, options)
         # slowapi calls the synchronous storage from its event loop.
         self._dict = kit.connect_blocking(uri, allow_in_event_loop=True, fail_fast=fail_fast).dict(key_prefix)
         self._new_commands = NewCommands()
@@ -233,12 +239,17 @@ class AsyncRaftifyStorage(
     STORAGE_SCHEME = ["async+raftify"]  # noqa: RUF012
 
     def __init__(
-        self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", fail_fast: bool = True, **_: object
+        self,
+        uri: str,
+        wrap_exceptions: bool = True,
+        key_prefix: str = "limits",
+        fail_fast: bool = True,
+        **options: object,
     ) -> None:
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
         self._url, self._name, self._fail_fast = uri.removeprefix("async+"), key_prefix, fail_fast
         self._new_commands = NewCommands()
-        _check_url(self._url)
+        _check_settings(self._url, options)
 
     async def _dict(self) -> kit.Dict[Any]:
         owner = os.getpid(), asyncio.get_running_loop(), self._url, self._fail_fast

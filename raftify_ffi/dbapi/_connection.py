@@ -14,6 +14,7 @@ from .._calls.call_marks import LATEST
 from .._calls.read_scope import ReadScope, scope_began
 from .._errors import ClusterMismatch, InvalidArgument, InvalidConfig, RaftError, Refused
 from .._ffi.durations import Duration
+from .._model.credentials import Credential
 from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.client.results import Result
 from .._sql.client.scripts import statements_of
@@ -87,6 +88,7 @@ def connect(
     detect_types: int = 0,
     cached_statements: int = 128,
     uri: bool = False,
+    token: Credential | None = None,
 ) -> Connection:
     """Connects to a cluster of `SqliteStore`s.
 
@@ -101,13 +103,16 @@ def connect(
         detect_types: `PARSE_DECLTYPES`, `PARSE_COLNAMES` or both, to apply the converters of `register_converter`.
         cached_statements: Ignored, because the nodes prepare the statements.
         uri: Ignored, because `url` is always a URL.
+        token: A token from `raftify_cli secret token`. Without it or the URL's `token_file`, the variables apply, such
+            as `RAFTIFY_TOKEN`.
 
     Raises:
         ProgrammingError: The URL is invalid.
         OperationalError: The cluster did not answer.
     """
     with sqlite_errors():
-        return Connection(BlockingSession(parse_url(url, timeout)), isolation_level, autocommit, detect_types)
+        settings = parse_url(url, timeout, token=token)
+        return Connection(BlockingSession(settings), isolation_level, autocommit, detect_types)
 
 
 def _connect(runner: BlockingSession) -> tuple[int, ...]:

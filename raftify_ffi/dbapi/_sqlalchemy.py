@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 from .. import dbapi
 from .._ffi.durations import Duration
+from .._model.credentials import Credential
 from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.client.sessions import Session
 from .._sql.format import OWN_TABLE
@@ -144,7 +145,8 @@ class AsyncRaftifyDialect(RaftifyDialect):
         detect_types: int = 0,
         cached_statements: int = 128,
         uri: bool = False,
+        token: Credential | None = None,
     ) -> Any:
         with sqlite_errors():
-            runner = _GreenletSession(parse_url(url, timeout))
+            runner = _GreenletSession(parse_url(url, timeout, token=token))
             return _AsyncConnection(runner, isolation_level, autocommit, detect_types)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from raftify_ffi._node.signals import EndSignals
+from raftify_ffi.testing._variables import without_credential_variables
 
 from ._chaos import Chaos
 from ._cluster import CannotDo, Cluster
@@ -29,6 +30,7 @@ def run(port: int | None, open_browser: bool) -> None:
     with (
         tempfile.TemporaryDirectory(prefix="raftify-demo-", ignore_cleanup_errors=True) as directory,
         EndSignals() as signals,
+        without_credential_variables(),  # the relays must be able to read which node is calling
     ):
         cluster = Cluster(Path(directory))
         try:

@@ -11,6 +11,7 @@ from typing import Any, TypeVar, overload
 from .._client.blocking import BlockingClient, threads_of
 from .._client.blocking import connect_blocking as connect_client
 from .._ffi.durations import Duration
+from .._model.credentials import Credential, Credentials, FilePath
 from .._model.sizes import Size
 from .._model.tls import TlsConfig
 from ._channels.handles import BlockingChannel
@@ -246,7 +247,15 @@ class BlockingShared:
 
 
 def connect_blocking(
-    *addrs: str, tls: TlsConfig | None = None, allow_in_event_loop: bool = False, fail_fast: bool = False
+    *addrs: str,
+    tls: TlsConfig | None = None,
+    token: Credential | None = None,
+    token_file: FilePath | None = None,
+    secret: Credential | None = None,
+    secret_file: FilePath | None = None,
+    insecure: bool | None = None,
+    allow_in_event_loop: bool = False,
+    fail_fast: bool = False,
 ) -> BlockingShared:
     """Connects to the kit like `connect`, for threads, web workers, scripts and notebooks.
 
@@ -259,6 +268,6 @@ def connect_blocking(
             shared.counter("visits").add(1)
         ```
     """
-    return BlockingShared(
-        connect_client(*addrs, tls=tls, allow_in_event_loop=allow_in_event_loop), {}, fail_fast=fail_fast
-    )
+    credentials = Credentials.of(tls, token, token_file, secret, secret_file, insecure)
+    client = connect_client(*addrs, allow_in_event_loop=allow_in_event_loop, **credentials.arguments())
+    return BlockingShared(client, {}, fail_fast=fail_fast)

@@ -15,6 +15,7 @@ from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument, Refused
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from .._model.credentials import Credential, Credentials, FilePath
 from .._model.sizes import Size
 from .._model.tls import TlsConfig
 from .._model.url import is_prefix
@@ -418,12 +419,23 @@ class Connected(Shared):
         await self._client.close()
 
 
-def connect(*addrs: str, tls: TlsConfig | None = None, fail_fast: bool = False) -> Shared:
+def connect(
+    *addrs: str,
+    tls: TlsConfig | None = None,
+    token: Credential | None = None,
+    token_file: FilePath | None = None,
+    secret: Credential | None = None,
+    secret_file: FilePath | None = None,
+    insecure: bool | None = None,
+    fail_fast: bool = False,
+) -> Shared:
     """Connects to the kit of a cluster that runs `SharedState`, as `raftify_cli serve` does.
 
     Args:
         *addrs: The `host:port` of one or more members, or one URL such as `raftify://a:7001/prefix?node=b:7001`.
-        tls: The client's certificates, if the cluster uses TLS.
+        tls: The client's certificates, if the cluster uses certificates in place of a secret.
+        token: A token from `raftify_cli secret token`. The default is the variable `RAFTIFY_TOKEN`. This argument,
+            `token_file`, `secret`, `secret_file` and `insecure` are the same as for `RaftServiceClient`.
         fail_fast: Whether to use a circuit breaker. Once every node refuses connections, or a call has timed out
             without a leader, calls raise `NoLeader` immediately until the cluster answers again.
 
@@ -433,4 +445,5 @@ def connect(*addrs: str, tls: TlsConfig | None = None, fail_fast: bool = False) 
             await shared.counter("visits").add(1)
         ```
     """
-    return Connected(RaftServiceClient.connect(*addrs, tls=tls), fail_fast)
+    credentials = Credentials.of(tls, token, token_file, secret, secret_file, insecure)
+    return Connected(RaftServiceClient.connect(*addrs, **credentials.arguments()), fail_fast)

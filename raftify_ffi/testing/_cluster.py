@@ -9,7 +9,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
@@ -30,7 +30,7 @@ from .._errors import (
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._legacy.messages import Message, MessageType
-from .._model.config import Config
+from .._model.config import Config, credentials_of
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
 from .._node.raft import Raft
@@ -40,6 +40,7 @@ from ._equality import Comparison
 from ._links import Links
 from ._ports import free_ports
 from ._states import first_difference, state_of, stored_state
+from ._variables import without_credential_variables
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -162,6 +163,9 @@ def _needs_an_argument(store: Callable[..., Any]) -> bool:
 class Cluster(Generic[S]):
     """A test cluster whose nodes all run in this process.
 
+    Unless its settings have a secret or certificates, it runs without encryption on 127.0.0.1. The variables of secrets
+    and tokens are then removed from the environment while it runs, so that clients can connect to it.
+
     Args:
         store: A class or function that creates a state machine each time a node starts. If it requires an argument,
             it receives the node's id. Use that to give a persistent store its own file:
@@ -188,7 +192,9 @@ class Cluster(Generic[S]):
         self._directory = directory
         self._settings = settings
         self._ports = dict(enumerate(free_ports(nodes), start=1))
-        self._config(1)  # validate the settings before opening anything
+        # This also validates the settings before anything is opened.
+        self._is_encrypted = credentials_of(self._config(1)).is_given()
+        self._environment = ExitStack()
         self._relays: Links | None = None
         self._nodes = {node_id: Node(self, node_id) for node_id in self._ports}
 
@@ -255,6 +261,7 @@ class Cluster(Generic[S]):
         try:
             await asyncio.gather(*(node.raft.close(timeout=0) for node in self.nodes if node.is_running))
         finally:
+            self._environment.close()
             self._links.close()
 
     async def restart_all(self) -> None:
@@ -266,6 +273,8 @@ class Cluster(Generic[S]):
 
     async def __aenter__(self) -> Cluster[S]:
         self._relays = Links(self._ports)
+        if not self._is_encrypted:  # the relays must be able to read which node is calling
+            self._environment.enter_context(without_credential_variables())
         try:
             await self.start()
             await self._wait_for_members()
@@ -400,10 +409,10 @@ class Cluster(Generic[S]):
 
         Any nodes that you do not list form one more group. Clients can still reach every node.
         """
-        if self._settings.get("tls") is not None:
+        if self._is_encrypted:
             raise InvalidArgument(
                 "partition() does not support TLS, because encrypted connections cannot be attributed to nodes; test "
-                "partitions without tls"
+                "partitions without tls or a secret"
             )
         named: list[list[int]] = []
         for group in groups:

@@ -31,7 +31,7 @@ class _SharedClient:
     """A client, and the sessions that it must roll back before it closes."""
 
     def __init__(self, settings: Settings) -> None:
-        self.client = RaftServiceClient(*settings.addrs, tls=settings.tls)
+        self.client = RaftServiceClient(*settings.addrs, **settings.credentials.arguments())
         caller = caller_of(self.client)
         caller.is_stale, caller.leader_timeout = settings.is_stale, settings.leader_timeout
         self.sessions: set[Session] = set()
@@ -61,13 +61,7 @@ _CLIENTS: Final[weakref.WeakValueDictionary[Hashable, ProcessThreads[_SharedClie
 
 
 def _key(settings: Settings) -> Hashable:
-    tls = settings.tls
-    return (
-        frozenset(settings.addrs),
-        settings.is_stale,
-        settings.leader_timeout,
-        tls and (tls, *map(os.path.abspath, (tls.cert, tls.key, tls.ca))),
-    )
+    return frozenset(settings.addrs), settings.is_stale, settings.leader_timeout, settings.credentials.cache_key()
 
 
 class _ProcessSession:

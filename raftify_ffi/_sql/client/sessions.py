@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 
 from ..._calls.caller import Caller
 from ..._errors import Closed, RaftError, Refused
-from ..._model.tls import TlsConfig
+from ..._model.credentials import Credentials
 from ..._util.cancel_scope import Interrupter
 from ..commands import write_command, write_query, write_session_query, write_statement
 from ..controls import Savepoints
@@ -65,7 +65,7 @@ class Settings:
     """The settings of a session. A forked child inherits them."""
 
     addrs: Sequence[str]
-    tls: TlsConfig | None = None
+    credentials: Credentials = field(default_factory=Credentials)
     lock_timeout: float = 5.0
     statement_timeout: float = 60.0
     #: The values of the connection's pragmas (`pragmas.py`). Any other has its default.

@@ -70,7 +70,8 @@ class LocalNode:
         self._idle_timer: asyncio.TimerHandle | None = None
 
     def _new_caller(self) -> ClientCaller:
-        caller = ClientCaller(ClusterUrl((self._addr,), self._cluster.tls, is_stale=self._cluster.is_stale), False)
+        url = ClusterUrl((self._addr,), self._cluster.credentials, is_stale=self._cluster.is_stale)
+        caller = ClientCaller(url, False)
         caller.marks_calls = False
         return caller
 

@@ -25,6 +25,7 @@ from vine import promise
 from ... import QuotaExceeded, RaftError, kit
 from ..._errors import suppress_refusal
 from ..._util.cancel_scope import within_seconds
+from .._outages import reject_credentials
 from ._chords import Chord
 from ._session import BackgroundCall, Session, check_setup, is_outage, session_for, through_outages
 
@@ -64,7 +65,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         if not url:
             raise ImproperlyConfigured("set result_backend to a URL, as in raftify://HOST:PORT?node=HOST:PORT")
         check_setup(url)
-        policy = (app.conf.get("result_backend_transport_options") or {}).get("retry_policy", {})
+        settings = app.conf.get("result_backend_transport_options") or {}
+        reject_credentials(settings, "result_backend_transport_options", ImproperlyConfigured)
+        policy = settings.get("retry_policy", {})
         self._retry_policy = {**self.retry_policy, **policy}
 
     def __reduce__(self, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:

@@ -14,6 +14,8 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.transport import virtual
 
 from ... import kit
+from ..._model.url import AUTHENTICATION_ADVICE
+from .._outages import reject_credentials
 from ._channel import Channel
 from ._expiry import ExpiringQueue, Lifetime
 from ._inbox import Inbox
@@ -50,6 +52,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.url = _url_of(client)
         check_setup(self.url)
         settings = client.transport_options
+        reject_credentials(settings, "broker_transport_options", ImproperlyConfigured)
         self.lease = _seconds(settings, "lease", _DEFAULT_LEASE_S)
         self.max_stall = _seconds(settings, "max_stall", _DEFAULT_MAX_STALL_S)
         self.max_redeliveries = _count(settings, "max_redeliveries", _DEFAULT_MAX_REDELIVERIES)
@@ -180,7 +183,7 @@ def _url_of(client: Any) -> str:
         )
     if client.ssl:
         raise ImproperlyConfigured(
-            "broker_use_ssl does not apply to raftify_ffi; add tls_cert, tls_key and tls_ca to the broker's URL"
+            f"broker_use_ssl does not apply to raftify_ffi; remove it. Connections are encrypted if you {AUTHENTICATION_ADVICE}"
         )
     if not client.hostname:
         raise ImproperlyConfigured("the broker has no URL; set broker_url to raftify://HOST:PORT?node=HOST:PORT")

@@ -18,7 +18,7 @@ from django.core.exceptions import ImproperlyConfigured
 from ... import QuotaExceeded, Refused, kit
 from ..._errors import suppress_refusal
 from ..._util.escape import escape as escape_controls
-from .._outages import ClusterUnavailable, check_cluster, connection_errors
+from .._outages import ClusterUnavailable, check_cluster, connection_errors, reject_credentials
 from .._upgrades import NewCommands
 from ._eviction import SizeLimit, check_aliases, max_size_of
 from ._lock import MAX_TTL_S, Lock
@@ -77,6 +77,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
                 "the LOCATION of a RaftifyCache must be one URL, such as raftify://HOST:PORT?node=HOST:PORT"
             )
         options = params.get("OPTIONS", {})
+        reject_credentials(options, "the OPTIONS of a RaftifyCache", ImproperlyConfigured)
         if (max_size := max_size_of(params)) is not None:
             check_aliases()
         self._location, self._test_location = location, params.get("TEST", {}).get("LOCATION")

@@ -22,7 +22,7 @@ from support.state_machines.stores import KeyValue
 
 
 def tls_init(directory: Path, *hosts: str, output: str = "json") -> subprocess.CompletedProcess[str]:
-    options = ["-o", output, *(part for host in hosts for part in ("--host", host))]
+    options = ["-o", output, "--client=client=client", *(part for host in hosts for part in ("--host", host))]
     return raftify_cli(directory, "tls", "init", "ca", *options)
 
 

@@ -86,15 +86,10 @@ def test_hosts_are_names_or_addresses() -> None:
     assert parse_hosts(["a=10.0.0.1,A.Example", "b=[::1]"]) == {"a": ["10.0.0.1", "a.example"], "b": ["::1"]}
 
 
-def test_adding_a_node_creates_no_unrestricted_certificate_once_clients_have_roles(tmp_path: Path) -> None:
-    (tmp_path / "ca").mkdir()
-    Authority(tmp_path / "ca", 1).provide("web", [], "read-only")
-    assert tls_init(tmp_path, "node-1=10.0.0.1").returncode == 0
-    assert {path.name for path in (tmp_path / "ca").glob("*-key.pem")} == {
-        "ca-key.pem",
-        "node-1-key.pem",
-        "web-key.pem",
-    }
+def test_only_the_certificates_that_were_named_are_created(tmp_path: Path) -> None:
+    done = tls_init(tmp_path, "node-1=10.0.0.1", output="table")
+    assert done.returncode == 0 and "--client NAME=ROLE" in " ".join(done.stdout.split())
+    assert {path.name for path in (tmp_path / "ca").glob("*-key.pem")} == {"ca-key.pem", "node-1-key.pem"}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 import pytest
 
 from raftify_ffi import InvalidConfig, RaftServiceClient, RaftTimeout, TlsConfig, connect_blocking, kit
+from raftify_ffi._model.credentials import Credentials
 from raftify_ffi._model.url import ClusterUrl, parse_url
 from support.harness import free_addrs, one_node
 from support.infrastructure.certificates import Authority
@@ -13,7 +14,7 @@ from support.infrastructure.certificates import Authority
 
 def test_a_url_has_nodes_a_prefix_certificates_and_a_timeout():
     url = "RAFTIFY://[::1]:1/shop/?node=b:2&node=b%3A2&timeout=1m&tls_cert=a%26b&tls_key=k&tls_ca=c\r\n"
-    assert parse_url(url) == ClusterUrl(("[::1]:1", "b:2"), TlsConfig("a&b", "k", "c"), "shop", 60.0)
+    assert parse_url(url) == ClusterUrl(("[::1]:1", "b:2"), Credentials(TlsConfig("a&b", "k", "c")), "shop", 60.0)
 
 
 @pytest.mark.parametrize("connect", [RaftServiceClient, connect_blocking, kit.connect, kit.connect_blocking])

@@ -14,7 +14,8 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .... import RaftError, Refused, TlsConfig, connect_blocking, dbapi
+from .... import RaftError, Refused, connect_blocking, dbapi
+from ...._model.credentials import Credentials
 from ...._util.escape import escape
 from ....dbapi._url import parse_url
 from ....kit import SqliteStore
@@ -59,7 +60,8 @@ def _check(connection: Any) -> Iterator[checks.CheckMessage]:
     name = setting_name(connection)
     try:
         cluster = parse_url(url := checked_url(connection))
-        with closing(connect_blocking(*cluster.addrs, tls=cluster.tls, allow_in_event_loop=True)) as client:
+        credentials = cluster.credentials.arguments()
+        with closing(connect_blocking(*cluster.addrs, allow_in_event_loop=True, **credentials)) as client:
             status = client.status(timeout=_TIMEOUT_S)
     except ImproperlyConfigured as error:
         yield checks.Error(str(error), id="raftify.E001")
@@ -71,7 +73,7 @@ def _check(connection: Any) -> Iterator[checks.CheckMessage]:
     peers = {id: peer.addr for id, peer in status.peers.items() if peer.addr}
     members = dict(sorted({status.node_id: status.addr, **peers}.items()))
     with ThreadPoolExecutor() as pool:
-        answers = list(pool.map(partial(_functions_of, cluster.tls), members.values()))
+        answers = list(pool.map(partial(_functions_of, cluster.credentials), members.values()))
     needed, start = _needed_functions(), f"with `raftify_cli serve --sql --on-connect {ON_CONNECT}`"
     for (id, addr), found in zip(members.items(), answers):
         node = f"Node {id} of {name}, at {addr},"
@@ -101,9 +103,9 @@ def _check_local_node(name: str, url: str) -> Iterator[checks.CheckMessage]:
         yield checks.Warning(f"{name} cannot read locally for now: {error}", hint, id="raftify.W004")
 
 
-def _functions_of(tls: TlsConfig | None, addr: str) -> set[str] | RaftError:
+def _functions_of(credentials: Credentials, addr: str) -> set[str] | RaftError:
     try:
-        with closing(connect_blocking(addr, tls=tls)) as client:
+        with closing(connect_blocking(addr, **credentials.arguments())) as client:
             client.status(timeout=_TIMEOUT_S)  # unlike a query, it never goes to another member
             return {name for (name,) in SqliteStore.on(client).query(_FUNCTIONS, level="stale", timeout=_TIMEOUT_S)}
     except RaftError as error:

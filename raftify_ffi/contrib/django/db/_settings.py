@@ -86,7 +86,7 @@ def url_of(settings: Mapping[str, Any]) -> str:
         cluster = parse_url(url)
     except dbapi.ProgrammingError as error:
         raise _InvalidSetting(f"is invalid: {error}", *(["NAME"] if url == name else [])) from None
-    if cluster.tls is None and options.get("sslmode") not in _OPTIONAL_TLS:
+    if cluster.credentials.tls is None and options.get("sslmode") not in _OPTIONAL_TLS:
         raise _InvalidSetting("requires TLS; add the options tls_cert, tls_key and tls_ca", "OPTIONS", "sslmode")
     return url
 
