@@ -1155,6 +1155,11 @@ struct raftify_config *raftify_config_new(void);
  *   cluster_id                    default    cluster name; must match on all initial members
  *   initial_learners              -          ids of initial members that start as learners: "4,5"
  *   listen_addr                   -          address to listen on, if different from raft_addr
+ *   secret                        -          the cluster's secret, or several: see below
+ *   secret_file                   -          file with the same
+ *   token                         -          a client's token, or several
+ *   token_file                    -          file with the same
+ *   insecure                      false      allow connections without TLS
  *   tls_cert                      -          PEM file with this side's certificate: see below
  *   tls_key                       -          PEM file with its private key
  *   tls_ca                        -          PEM file with the trusted CAs
@@ -1356,6 +1361,17 @@ struct raftify_config *raftify_config_new(void);
  * "code_id", it saves a backup and installs the majority's snapshot. With the same one and without
  * "canary", it keeps its state.
  *
+ * "secret", "secret_file", "token", "token_file" and "insecure": if they are not set, the library reads
+ * RAFTIFY_SECRET, RAFTIFY_SECRET_FILE, RAFTIFY_ACCESS_TOKEN, RAFTIFY_ACCESS_TOKEN_FILE and RAFTIFY_INSECURE when
+ * it creates a node or a client. An empty setting means none, whatever the variables say. A node that listens
+ * beyond loopback does not start without a secret, certificates or "insecure". A secret comes from
+ * raftify_secret_new, and enables mutual TLS 1.3 on all connections. A client takes the first that is given
+ * of: the token setting, the secret setting, the token variable and the secret variable. Separate several
+ * with commas or whitespace; two sides connect if they have one secret in common. A node reloads its file
+ * within about a second, and closes the connections of a removed secret. With "insecure" as well, a node also
+ * accepts callers without TLS, and a node or client dials in plaintext if the other side speaks no TLS.
+ * Certificates exclude these settings, and the variables are then ignored. Since: 0.10.0.
+ *
  * "tls_cert", "tls_key" and "tls_ca": paths of PEM files; set all three or none. They enable mutual
  * TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.
  * A node's certificate must name the host of its raft_addr, or "tls_server_name" if all nodes share one
@@ -1363,7 +1379,8 @@ struct raftify_config *raftify_config_new(void);
  * If the new files are unusable, it keeps using the previous certificates. A certificate may carry a role,
  * in a subject alternative name such as URI:raftify-role:client. The roles are node, admin, client and
  * read-only. A request that the role does not allow fails with RAFTIFY_ERR_PERMISSION_DENIED. A certificate
- * without a role has all rights, unless "tls_require_role" is set.
+ * without a role has all rights, unless "tls_require_role" is set. But if the node's own certificate has a role,
+ * one without a role whose extended key usage lacks serverAuth is a client.
  *
  * "tls_roles": gives roles to certificates whose only URI is a SPIFFE ID, as ID=ROLE separated by commas:
  * "spiffe://example.org/raft=node,spiffe://example.org/web=client". Other certificates then need a role of
@@ -1395,6 +1412,34 @@ raftify_status raftify_config_validate(const struct raftify_config *config, stru
  * Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
  */
 void raftify_config_free(struct raftify_config *config);
+
+/**
+ * Generates a secret for a cluster. Give every node the same one, as "secret" or in RAFTIFY_SECRET.
+ *
+ * out: receives ASCII text, NUL-terminated; owned, free with raftify_string_free.
+ * out_len: optional; receives its length without the NUL.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT. Since: 0.10.0.
+ */
+raftify_status raftify_secret_new(char **out, size_t *out_len, struct raftify_error **error);
+
+/**
+ * Creates a token, with which a client has one role. Its holder can neither derive another token nor act
+ * as a node. It is valid for as long as the nodes have its secret.
+ *
+ * config: borrowed for the call. It names the secret, or else the environment variables do. With several
+ *   secrets, the result has a token for each, separated by commas.
+ * role: "admin", "client" or "read-only"; borrowed for the call.
+ * out, out_len, error: as for raftify_secret_new.
+ * Threads: any. Blocks: while it reads "secret_file". Errors: INVALID_ARGUMENT, INVALID_CONFIG (no usable
+ *   secret), FORKED. Since: 0.10.0.
+ */
+raftify_status raftify_token_new(const struct raftify_config *config,
+                                 const char *role,
+                                 size_t role_len,
+                                 char **out,
+                                 size_t *out_len,
+                                 struct raftify_error **error);
 
 /**
  * Starts a runtime. It has one worker thread.
@@ -1565,7 +1610,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "role" is "leader", "follower", "candidate", "learner", "waiting" (not a member yet), "removed" or
  * "stopped". "error" is the reason why the node stopped or is kept out of its cluster, or null.
  * "held_index" is the last index that was in the node's log at startup. "release" is the version of the
- * library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
+ * library, for the node and for each peer that has announced it. "security" says how callers identify
+ * themselves: "certificates", "secret", "secret_or_plaintext" or "plaintext".
+ * With certificates, "certificate_expires" is when the
  * node's certificate or an intermediate that it needs expires, in seconds since 1970, and "certificate_renewal_due" is
  * when the warnings about that begin. "certificate_path" has the subject of the "intermediate" that is due first, or
  * null if the node's own certificate is, and that of the "ca", with "ca_expires" and "ca_renewal_due".
@@ -2385,8 +2432,9 @@ raftify_status raftify_client_new(struct raftify_runtime *runtime,
                                   struct raftify_error **error);
 
 /**
- * Like raftify_client_new, but takes settings. "tls_cert", "tls_key", "tls_ca" and "tls_server_name" are
- * needed if the cluster uses TLS. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
+ * Like raftify_client_new, but takes settings. "token", "secret", their files and "insecure" override the
+ * environment variables (see raftify_config_set). "tls_cert", "tls_key", "tls_ca" and "tls_server_name" are
+ * needed if the cluster uses certificates. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
  * Once no member has reported a leader for "leader_timeout" seconds, commands and reads fail within about
  * two seconds, whatever their own timeouts are.
  * "connect_to" is a host:port that is dialled in place of the first of `addrs`, whose name the certificate must
@@ -2403,7 +2451,7 @@ raftify_status raftify_client_new(struct raftify_runtime *runtime,
  *
  * config: borrowed for the call; the client keeps a copy. Other arguments: as for raftify_client_new.
  * Threads: any. Blocks: while it reads the certificate files. Errors: those of raftify_client_new,
- *   plus INVALID_CONFIG (a timeout of 0) and TLS (an unusable file), which both name the field.
+ *   plus INVALID_CONFIG (a timeout of 0, or an unusable token or secret) and TLS (an unusable file), which both name the field.
  *   Since: 0.1.0.
  */
 raftify_status raftify_client_new_with(struct raftify_runtime *runtime,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftify_engine::client::{Client, ClientOptions};
+use raftify_engine::credentials::Credentials;
 use raftify_engine::request::{Query, Request};
 use raftify_engine::transport::TlsFiles;
 use raftify_engine::{Result, Runtime};
@@ -86,8 +87,9 @@ pub unsafe extern "C" fn raftify_client_new(
     unsafe { finish(catch(made), error) }
 }
 
-/// Like raftify_client_new, but takes settings. "tls_cert", "tls_key", "tls_ca" and "tls_server_name" are
-/// needed if the cluster uses TLS. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
+/// Like raftify_client_new, but takes settings. "token", "secret", their files and "insecure" override the
+/// environment variables (see raftify_config_set). "tls_cert", "tls_key", "tls_ca" and "tls_server_name" are
+/// needed if the cluster uses certificates. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
 /// Once no member has reported a leader for "leader_timeout" seconds, commands and reads fail within about
 /// two seconds, whatever their own timeouts are.
 /// "connect_to" is a host:port that is dialled in place of the first of `addrs`, whose name the certificate must
@@ -104,7 +106,7 @@ pub unsafe extern "C" fn raftify_client_new(
 ///
 /// config: borrowed for the call; the client keeps a copy. Other arguments: as for raftify_client_new.
 /// Threads: any. Blocks: while it reads the certificate files. Errors: those of raftify_client_new,
-///   plus INVALID_CONFIG (a timeout of 0) and TLS (an unusable file), which both name the field.
+///   plus INVALID_CONFIG (a timeout of 0, or an unusable token or secret) and TLS (an unusable file), which both name the field.
 ///   Since: 0.1.0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn raftify_client_new_with(
@@ -150,6 +152,7 @@ unsafe fn make(
             config.timeouts()?;
             ClientOptions {
                 tls: config.tls,
+                credentials: config.credentials,
                 default_timeout: config.request_timeout,
                 leader_timeout,
                 session,
@@ -158,6 +161,7 @@ unsafe fn make(
         }
         None => ClientOptions {
             tls: TlsFiles::default(),
+            credentials: Credentials::default(),
             default_timeout: DEFAULT,
             leader_timeout: None,
             session: false,

@@ -93,6 +93,11 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   cluster_id                    default    cluster name; must match on all initial members
 ///   initial_learners              -          ids of initial members that start as learners: "4,5"
 ///   listen_addr                   -          address to listen on, if different from raft_addr
+///   secret                        -          the cluster's secret, or several: see below
+///   secret_file                   -          file with the same
+///   token                         -          a client's token, or several
+///   token_file                    -          file with the same
+///   insecure                      false      allow connections without TLS
 ///   tls_cert                      -          PEM file with this side's certificate: see below
 ///   tls_key                       -          PEM file with its private key
 ///   tls_ca                        -          PEM file with the trusted CAs
@@ -294,6 +299,17 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// "code_id", it saves a backup and installs the majority's snapshot. With the same one and without
 /// "canary", it keeps its state.
 ///
+/// "secret", "secret_file", "token", "token_file" and "insecure": if they are not set, the library reads
+/// RAFTIFY_SECRET, RAFTIFY_SECRET_FILE, RAFTIFY_ACCESS_TOKEN, RAFTIFY_ACCESS_TOKEN_FILE and RAFTIFY_INSECURE when
+/// it creates a node or a client. An empty setting means none, whatever the variables say. A node that listens
+/// beyond loopback does not start without a secret, certificates or "insecure". A secret comes from
+/// raftify_secret_new, and enables mutual TLS 1.3 on all connections. A client takes the first that is given
+/// of: the token setting, the secret setting, the token variable and the secret variable. Separate several
+/// with commas or whitespace; two sides connect if they have one secret in common. A node reloads its file
+/// within about a second, and closes the connections of a removed secret. With "insecure" as well, a node also
+/// accepts callers without TLS, and a node or client dials in plaintext if the other side speaks no TLS.
+/// Certificates exclude these settings, and the variables are then ignored. Since: 0.10.0.
+///
 /// "tls_cert", "tls_key" and "tls_ca": paths of PEM files; set all three or none. They enable mutual
 /// TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.
 /// A node's certificate must name the host of its raft_addr, or "tls_server_name" if all nodes share one
@@ -301,7 +317,8 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// If the new files are unusable, it keeps using the previous certificates. A certificate may carry a role,
 /// in a subject alternative name such as URI:raftify-role:client. The roles are node, admin, client and
 /// read-only. A request that the role does not allow fails with RAFTIFY_ERR_PERMISSION_DENIED. A certificate
-/// without a role has all rights, unless "tls_require_role" is set.
+/// without a role has all rights, unless "tls_require_role" is set. But if the node's own certificate has a role,
+/// one without a role whose extended key usage lacks serverAuth is a client.
 ///
 /// "tls_roles": gives roles to certificates whose only URI is a SPIFFE ID, as ID=ROLE separated by commas:
 /// "spiffe://example.org/raft=node,spiffe://example.org/web=client". Other certificates then need a role of

@@ -34,6 +34,8 @@ mod error;
 
 mod config;
 
+mod secret;
+
 mod runtime;
 
 mod queue;
@@ -103,4 +105,5 @@ pub use record::*;
 pub use repeat::*;
 pub use requests::*;
 pub use runtime::*;
+pub use secret::*;
 pub use version::*;

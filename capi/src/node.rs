@@ -233,7 +233,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "role" is "leader", "follower", "candidate", "learner", "waiting" (not a member yet), "removed" or
 /// "stopped". "error" is the reason why the node stopped or is kept out of its cluster, or null.
 /// "held_index" is the last index that was in the node's log at startup. "release" is the version of the
-/// library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
+/// library, for the node and for each peer that has announced it. "security" says how callers identify
+/// themselves: "certificates", "secret", "secret_or_plaintext" or "plaintext".
+/// With certificates, "certificate_expires" is when the
 /// node's certificate or an intermediate that it needs expires, in seconds since 1970, and "certificate_renewal_due" is
 /// when the warnings about that begin. "certificate_path" has the subject of the "intermediate" that is due first, or
 /// null if the node's own certificate is, and that of the "ca", with "ca_expires" and "ca_renewal_due".

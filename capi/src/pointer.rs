@@ -180,13 +180,23 @@ pub(crate) unsafe fn hand_out_json(
     make: impl FnOnce() -> Result<Value>,
 ) -> Result<()> {
     // SAFETY: guaranteed by this function's caller (module docs).
+    unsafe { hand_out_text(out, len, || Ok(make()?.to_string())) }
+}
+
+/// Like [`hand_out_json`], for any text.
+pub(crate) unsafe fn hand_out_text(
+    out: *mut *mut c_char,
+    len: *mut usize,
+    make: impl FnOnce() -> Result<String>,
+) -> Result<()> {
+    // SAFETY: guaranteed by this function's caller (module docs).
     let out = unsafe { place(out, "out") }?;
-    let json = c_text(&make()?.to_string());
+    let text = c_text(&make()?);
     // SAFETY: NULL or writable (module docs).
     if let Some(len) = unsafe { len.as_mut() } {
-        *len = json.as_bytes().len();
+        *len = text.as_bytes().len();
     }
-    *out = json.into_raw();
+    *out = text.into_raw();
     Ok(())
 }
 

@@ -125,6 +125,8 @@ fn the_header_lists_each_setting_with_its_default() {
                 continue;
             }
             ("election_timeout" | "heartbeat_interval", "-") => continue,
+            // Setting one of these overrides its environment variable.
+            ("secret" | "secret_file" | "token" | "token_file", "-") | ("insecure", "false") => continue,
             (_, "-") => config.set(name, "").unwrap(),
             _ => config.set(name, default).unwrap(),
         }
@@ -263,6 +265,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         switch_blocker: Some(String::new()),
         switch_check_index: Some(0),
         release: Some(String::new()),
+        security: Some(raftify_engine::status::SecurityStatus::Secret),
         certificate_expires: Some(1),
         certificate_renewal_due: Some(1),
         certificate_path: Some(Default::default()),

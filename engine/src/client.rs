@@ -68,6 +68,7 @@ pub use main_task::ClientSink;
 pub use repeat::{Repeat, Repetition, Schedule};
 
 use crate::address;
+use crate::credentials::Credentials;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Timeout, Token};
 use crate::sys::paths;
@@ -77,7 +78,7 @@ use crate::transport::connection::connect::connect;
 use crate::transport::connection::host_names::HostNames;
 use crate::transport::rpc::client::{Sent, ask, changes_nothing};
 use crate::transport::rpc::home_cluster::ClientLink;
-use crate::transport::tls::Tls;
+use crate::transport::tls::{Tls, security};
 
 /// The maximum number of pending requests per client. Further requests fail with `Overloaded`.
 const MAX_PENDING: usize = 100_000;
@@ -89,6 +90,8 @@ pub struct ClientOptions {
     /// The certificates, if the nodes use TLS. They are read (blocking) when the client is created, and reloaded
     /// when they change.
     pub tls: TlsFiles,
+    /// The token or the secret, which applies without certificates.
+    pub credentials: Credentials,
     /// The timeout for requests that do not specify one.
     pub default_timeout: Duration,
     /// How long the cluster may be without a leader before requests fail, whatever their own timeouts are.
@@ -135,7 +138,8 @@ impl Client {
         }
         let (tell, answers) = mpsc::unbounded_channel();
         let members = Arc::new(Members::new(addrs));
-        let cluster = Cluster::new(Arc::clone(&members), names, Tls::of_client(&options.tls)?, ClientLink::new(tell));
+        let tls = security::of_client(&options.tls, &options.credentials)?;
+        let cluster = Cluster::new(Arc::clone(&members), names, tls, ClientLink::new(tell));
         let context = RequestContext {
             cluster: Arc::new(cluster),
             default_timeout: options.default_timeout,

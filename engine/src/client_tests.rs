@@ -147,6 +147,7 @@ pub(super) fn options() -> ClientOptions {
     ClientOptions {
         connect_to: None,
         tls: TlsFiles::default(),
+        credentials: Default::default(),
         default_timeout: Duration::from_secs(20),
         leader_timeout: None,
         session: false,

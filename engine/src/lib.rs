@@ -23,10 +23,10 @@ pub mod transport;
 pub use raftify_core as core;
 pub use raftify_core::Rng;
 pub use raftify_core::types::{
-    address, budget, cluster, config, disk, entry, error, machine, prepare, query_turns, releases, request, roll_call,
-    shared_buffer, status, verification, wire,
+    address, budget, cluster, config, credentials, disk, entry, error, machine, prepare, query_turns, releases,
+    request, roll_call, shared_buffer, status, verification, wire,
 };
-pub(crate) use raftify_core::types::{checksum, log_state, protobuf_fields};
+pub(crate) use raftify_core::types::{checksum, key_text, log_state, protobuf_fields};
 
 pub use raftify_core::types::cluster::{ClusterState, Member, NodeId, Uid};
 pub use raftify_core::types::config::{Config, LogEngine};

@@ -216,7 +216,8 @@ impl Driver {
         let notice = peers_notice(&options, &opened);
         let (net, incoming) = mpsc::unbounded_channel();
         let config = TransportConfig {
-            tls: opened.tls.clone(),
+            tls: opened.security.tls.clone(),
+            is_insecure: opened.security.is_insecure,
             budget: shared.budget.clone(),
             elsewhere: options.peers.clone().unwrap_or_default(),
             ..TransportConfig::new(options.node_id, options.raft_addr.clone(), &options.config)
@@ -259,6 +260,7 @@ impl Driver {
         core.disk.measured(opened.disk_usage);
         core.budget = Some(shared.budget.clone());
         core.checks_files = true;
+        core.security = Some(opened.security.status());
         let local_account = shared.budget.local_account();
         let (log_dir, lock) = (opened.directory.join(LOG_DIR), opened.lock.upgrade());
         divergence::record_restart(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes())
@@ -296,7 +298,7 @@ impl Driver {
             uncalled: Vec::new(),
             unscreened: Vec::new(),
             distrust: BTreeMap::new(),
-            tls: opened.tls,
+            tls: opened.security.tls,
             lock: opened.lock,
             feedback: Vec::new(),
             current_tokens: Vec::new(),

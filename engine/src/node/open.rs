@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 
 use super::options::NodeOptions;
 use super::predecessor::reject_unimported_data;
@@ -22,7 +22,7 @@ use crate::snapshots::{SnapshotDir, replaced};
 use crate::status::Event;
 use crate::sys::paths;
 use crate::sys::random::{random_u64, random_uid};
-use crate::transport::tls::Tls;
+use crate::transport::tls::security::NodeSecurity;
 use crate::transport::validate;
 use crate::verification::ReplacedState;
 
@@ -48,7 +48,7 @@ pub(super) struct Opened {
     /// Notes on the entries of sessions that the state machine has applied.
     pub session_notes: Option<SessionNotes>,
     pub created: bool,
-    pub tls: Option<Arc<Tls>>,
+    pub security: NodeSecurity,
     /// The event to report if the current snapshot is damaged and an older one is used instead.
     pub spare_used: Option<Event>,
     /// The current snapshot, if its state was not read because the state machine already has it.
@@ -211,7 +211,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
     if !options.config.listen_addr.is_empty() {
         address::split("listen_addr", &options.config.listen_addr)?;
     }
-    let tls = Tls::of_node(&options.config.tls, &options.raft_addr)?;
+    let security = NodeSecurity::load(&options.config, &options.raft_addr)?;
     reject_unimported_data(options, &directory(options))?;
     let dir = paths::resolved(&directory(options));
     let start = random_u64()?;
@@ -319,7 +319,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         machine_applied,
         session_notes,
         created: opened.created,
-        tls,
+        security,
         spare_used,
         unchecked,
         diverged_at: outcome_files::diverged_at(&log_dir),

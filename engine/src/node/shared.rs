@@ -57,6 +57,7 @@ impl NodeShared {
             verification: None,
             repair: None,
             release: None,
+            security: Some(opened.security.status()),
             certificate_expires: None,
             certificate_renewal_due: None,
             certificate_path: None,

@@ -26,7 +26,7 @@
 //!  peer, rpc    both sides of the traffic between nodes, and of clients' calls
 //!  state        the settings, what a node's tasks share, and each caller's rights
 //!  connection   name resolution, dialling and sockets
-//!  tls          certificates
+//!  tls          certificates, secrets and tokens
 //!  types        what the driver and the client exchange with the transport
 //!  protocol     method names, framing, encodings and size limits
 //! ```
@@ -89,7 +89,8 @@ pub use crate::core::types::raft_message::{Encoded, decode_message, encode_entri
 pub use protocol::calls_codec::MembersWire;
 pub use protocol::methods::CHUNK;
 pub use state::config::TransportConfig;
-pub use tls::files::validate;
+pub use tls::secret::{new_secret, new_tokens};
+pub use tls::security::validate;
 pub use types::answer_slot::AnswerSlot;
 pub use types::incoming::{ChunkRequest, Confirmed, Incoming, Permit};
 pub use types::lane::Lane;

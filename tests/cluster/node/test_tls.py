@@ -53,7 +53,7 @@ async def test_who_has_no_good_certificate_gets_nothing_and_is_told_why(
     ca, other = Authority(tmp_path / "ca"), Authority(tmp_path / "other")
     async with nodes_in_one_loop(tmp_path, 3, KeyValue, tls=ca.issue("nodes")) as rafts:
         addrs = [raft.addr for raft in rafts]
-        plain = "requires TLS; set tls_cert"
+        plain = "or else tls_cert, tls_key and tls_ca"
         distrusted = "is not signed by a CA in tls_ca"
         refused = "rejected this side's certificate"
         mixed = other.issue("mixed", believes=[ca])
@@ -187,7 +187,7 @@ async def test_the_command_line_takes_certificates(tmp_path: Path) -> None:
         assert code == 0
         assert len(json.loads(out)["nodes"]) == 3
         code, _, error = await cli("debug", "node", addr)
-        assert (code, "requires TLS; set --tls-cert, --tls-key" in error) == (3, True), error
+        assert (code, "or else --tls-cert, --tls-key" in error) == (3, True), error
         code, _, error = await cli(*flags[:4], "debug", "node", addr)
         assert (code, "--tls-ca is missing" in error) == (2, True), error
         code, _, error = await cli(*flags[:-1], str(tmp_path / "none.pem"), "debug", "node", addr)

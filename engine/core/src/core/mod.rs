@@ -74,7 +74,7 @@ use crate::types::budget::Budget;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::config::Config;
 use crate::types::error::{Error, ErrorCode};
-use crate::types::status::{CertificatePath, FailingTask, Role};
+use crate::types::status::{CertificatePath, FailingTask, Role, SecurityStatus};
 use crate::verification::Checks;
 
 /// Routes inputs to the features, and orders their steps. Each feature owns its state, and gets the other parts that it
@@ -121,6 +121,8 @@ pub struct Core {
     pub(crate) older_copies: OlderCopies,
     pub(crate) own_address: OwnAddress,
 
+    /// Set by the driver, and only shown in the status.
+    pub security: Option<SecurityStatus>,
     /// Set by the driver, and only shown in the status.
     pub certificate_expires: Option<u64>,
     /// Set by the driver, and only shown in the status.

@@ -248,6 +248,7 @@ impl Core {
             roll_calls,
             older_copies,
             own_address,
+            security: None,
             certificate_expires: None,
             certificate_renewal_due: None,
             certificate_path: None,

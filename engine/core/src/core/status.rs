@@ -170,6 +170,7 @@ impl Core {
             verification: self.checks.status(&self.local, &self.consensus, &self.peers, replaced),
             repair: self.repairs.status(&self.local, &self.consensus, &self.peers, &self.pipeline),
             release: Some(RELEASE.to_owned()),
+            security: self.security,
             certificate_expires: self.certificate_expires,
             certificate_renewal_due: self.certificate_renewal_due,
             certificate_path: self.certificate_path.clone(),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::cluster::NodeId;
+use super::credentials::{Credentials, Hidden};
 use super::disk::{DiskRoom, Room};
 use super::error::{Error, Result};
 use super::key_text;
@@ -62,7 +63,7 @@ pub enum LogEngine {
     Segment,
 }
 
-/// The paths of the TLS certificates. If all fields are empty, connections are not encrypted.
+/// The paths of the TLS certificates. If all fields are empty, there are none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// PEM file with this side's certificate, followed by the intermediate certificates up to the
@@ -75,7 +76,7 @@ pub struct TlsFiles {
     /// The name that the certificate of a dialled node must contain. If empty, it is the host that
     /// is dialled.
     pub server_name: String,
-    /// Whether certificates without a role are rejected. Otherwise they have all rights (S32, roles).
+    /// Whether certificates without a role are rejected. Otherwise they may have all rights (S32, roles).
     pub require_role: bool,
     /// The roles of SPIFFE IDs, as `ID=ROLE` separated by commas. If there are any, every certificate needs a role.
     pub roles: String,
@@ -99,12 +100,9 @@ impl TlsFiles {
     }
 }
 
-/// Rejects the text of a key. As a name or a path, it would appear in errors and logs.
+/// Rejects the text of a key, a secret or a token. As a name or a path, it would appear in errors and logs.
 fn no_key_text(field: &str, value: &str) -> Result<()> {
-    if key_text::is_in(value) {
-        return Err(Error::config(field, key_text::REASON));
-    }
-    Ok(())
+    key_text::reason_to_hide(value).map_or(Ok(()), |reason| Err(Error::config(field, reason)))
 }
 
 /// Declares [`Config`]. Each row is `name: type = default, parser;`. A field without a parser cannot be set by name.
@@ -145,9 +143,9 @@ settings! {
     /// The address to listen on. If empty, it is `raft_addr`, the address that the other nodes
     /// dial.
     listen_addr: String = String::new(), text;
-    /// The certificates for all connections, with members and with clients. If empty, connections
-    /// are not encrypted.
+    /// The certificates for all connections, with members and with clients. If empty, `credentials` apply.
     tls: TlsFiles = TlsFiles::default();
+    credentials: Credentials = Credentials::default();
     /// The length of one tick.
     tick_interval: Duration = DEFAULT_TICK, seconds;
     /// Ticks without a leader before an election starts: at least 2, and above `heartbeat_tick`.
@@ -504,6 +502,11 @@ impl Config {
             "tls_server_name" => self.tls.server_name = value.into(),
             "tls_require_role" => self.tls.require_role = boolean(name, value)?,
             "tls_roles" => self.tls.roles = value.into(),
+            "secret" => self.credentials.secret.text = Some(Hidden(value.into())),
+            "secret_file" => self.credentials.secret.file = Some(value.into()),
+            "token" => self.credentials.token.text = Some(Hidden(value.into())),
+            "token_file" => self.credentials.token.file = Some(value.into()),
+            "insecure" => self.credentials.insecure = Some(boolean(name, value)?),
             "election_timeout" => self.given_timing.election_timeout = Some(seconds(name, value)?),
             "heartbeat_interval" => self.given_timing.heartbeat_interval = Some(seconds(name, value)?),
             _ => self.set_field(name, value)?,
@@ -560,10 +563,11 @@ impl Config {
         let mut changed = self.clone();
         changed.set(name, value)?;
         if !CHANGEABLE.contains(&name) && !SET_BY_MACHINE.contains(&name) {
+            let shown = if matches!(name, "secret" | "token") { "the new one".into() } else { format!("{value:?}") };
             return Err(Error::config(
                 name,
                 format!(
-                    "it cannot be changed while the node is running; restart the node with {value:?}. These \
+                    "it cannot be changed while the node is running; restart the node with {shown}. These \
                      settings can be changed: {}",
                     CHANGEABLE.join(", ")
                 ),

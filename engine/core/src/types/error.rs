@@ -181,10 +181,10 @@ impl Error {
         self.overloaded && self.committed == Committed::No
     }
 
-    /// An invalid setting. A message that quotes the text of a key is replaced.
+    /// An invalid setting. A message that quotes a key, a secret or a token is replaced.
     pub fn config(field: impl Into<String>, message: impl Into<String>) -> Self {
         let (field, message) = (field.into(), message.into());
-        let message = if key_text::is_in(&message) { key_text::REASON } else { &message };
+        let message = key_text::reason_to_hide(&message).unwrap_or(&message);
         let mut error = Self::not_done(ErrorCode::InvalidConfig, format!("{field}: {message}"));
         error.field = Some(field);
         error

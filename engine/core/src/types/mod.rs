@@ -9,6 +9,7 @@ pub mod config;
 #[cfg(any(test, feature = "fuzzing"))]
 #[allow(unsafe_code, clippy::panic, clippy::unwrap_used)]
 pub mod counting_allocator;
+pub mod credentials;
 pub mod disk;
 pub mod entry;
 pub(crate) mod entry_context;

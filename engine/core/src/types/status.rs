@@ -115,7 +115,11 @@ pub struct Status {
     /// The version of the library. `None` in the status of an older node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
-    /// When the node's certificate or an intermediate that it needs expires, in seconds since 1970. `None` without TLS.
+    /// Which callers the node accepts. `None` in the status of an older node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub security: Option<SecurityStatus>,
+    /// When the node's certificate or an intermediate that it needs expires, in seconds since 1970. `None` without a
+    /// certificate file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires: Option<u64>,
     /// When the warnings about that expiry begin. `None` without TLS, and in the status of an older node.
@@ -185,6 +189,20 @@ pub struct ShareStatus {
     pub used: Option<u64>,
     /// The name of the share that this one is a part of.
     pub within: Option<String>,
+}
+
+/// How a node's callers identify themselves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SecurityStatus {
+    Certificates,
+    Secret,
+    /// The node has a secret, and also accepts callers without one.
+    SecretOrPlaintext,
+    Plaintext,
+    /// That of a later release.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The path from a node's certificate to a CA. Names are subjects in quotes, and times are seconds since 1970.

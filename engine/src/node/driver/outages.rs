@@ -268,6 +268,7 @@ mod tests {
             verification: None,
             repair: None,
             release: None,
+            security: None,
             certificate_expires: None,
             certificate_renewal_due: None,
             certificate_path: None,

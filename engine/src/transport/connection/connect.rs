@@ -18,7 +18,7 @@ use super::tcp::Tcp;
 use crate::error::ErrorCode;
 use crate::transport::protocol::error_text::chain;
 use crate::transport::tls::DialConfig;
-use crate::transport::tls::reason::{Side, handshake};
+use crate::transport::tls::reason::{Side, handshake, speaks_no_tls};
 use crate::transport::tls::verifier::diagnosed;
 use crate::transport::types::unreachable::{CONNECTION_LIMIT_ADVICE, Unreachable};
 
@@ -38,7 +38,7 @@ fn closed_immediately(addr: &str, cause: &str) -> Unreachable {
 }
 
 fn handshake_failure(addr: &str, error: &std::io::Error, tls: Option<&DialConfig>) -> Unreachable {
-    match handshake(error, Side::Dialled, tls.map(|tls| tls.own.as_ref())) {
+    match handshake(error, Side::Dialled, tls.map(|tls| &tls.loaded.own)) {
         Some(reason) => Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: {reason}"), refused: false },
         None if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {
             closed_immediately(addr, &chain(error))
@@ -47,13 +47,21 @@ fn handshake_failure(addr: &str, error: &std::io::Error, tls: Option<&DialConfig
     }
 }
 
-/// Completes the TLS handshake, if certificates are in use.
-async fn secure(tcp: Tcp, addr: &str, tls: Option<&DialConfig>) -> Result<Socket, Unreachable> {
-    let Some(tls) = tls else { return Ok(Socket::plain(tcp)) };
-    let shaken = diagnosed(TlsConnector::from(Arc::clone(&tls.config)).connect(tls.name(addr)?, tcp)).await;
-    let stream = shaken.map_err(|e| handshake_failure(addr, &e, Some(tls)))?;
-    tls.check_role(addr, stream.get_ref().1.peer_certificates())?;
-    Ok(Socket::secured(stream))
+/// Completes the TLS handshake, if certificates are in use. Returns `None` if the other side speaks no TLS, and this
+/// side may dial it again in plaintext. A rejected certificate is always an error.
+async fn secure(tcp: Tcp, addr: &str, tls: Option<&DialConfig>) -> Result<Option<Socket>, Unreachable> {
+    let Some(tls) = tls else { return Ok(Some(Socket::plain(tcp))) };
+    let connector = TlsConnector::from(Arc::clone(&tls.loaded.client));
+    let stream = match diagnosed(connector.connect(tls.name(addr)?, tcp)).await {
+        Ok(stream) => stream,
+        Err(error) if tls.allows_plaintext() && speaks_no_tls(&error) => return Ok(None),
+        Err(error) => return Err(handshake_failure(addr, &error, Some(tls))),
+    };
+
+    let chain = stream.get_ref().1.peer_certificates();
+    tls.check_role(addr, chain)?;
+    let removal = tls.secret_removed(chain);
+    Ok(Some(Socket::secured(stream, removal)))
 }
 
 /// Opens a connection. All outgoing connections of the library are made here. On return, the other side has sent
@@ -82,11 +90,18 @@ pub async fn connect(
         // of 1,024 would close the connection, and fail calls that still have time left.
         .http2_max_local_error_reset_streams(None);
     let deadline = Instant::now() + timeouts.connect;
-    let dialled = names.dial((host, port), found, timeouts.connect).await;
-    let tcp = Tcp::new(dialled.map_err(|why| Unreachable { refused: why.refused, ..failed(&why.reason) })?);
+    let dial = || async {
+        let dialled = names.dial((host, port), found.clone(), timeouts.connect).await;
+        dialled.map(Tcp::new).map_err(|why| Unreachable { refused: why.refused, ..failed(&why.reason) })
+    };
+    let tcp = dial().await?;
     let connected = async {
         let (first_read, heard) = oneshot::channel();
-        let socket = secure(tcp, addr, tls.as_ref()).await?.reporting_to(first_read);
+        let socket = match secure(tcp, addr, tls.as_ref()).await? {
+            Some(socket) => socket,
+            None => Socket::plain(dial().await?),
+        };
+        let socket = socket.reporting_to(first_read);
         let liveness = socket.liveness();
         let mut socket = Some(TokioIo::new(socket));
         // The channel gets only this socket. An automatic reconnect would reuse the original certificates and would

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio_rustls::TlsStream;
 
 use super::tcp::Tcp;
-use crate::transport::tls::reason;
+use crate::transport::tls::{Removal, reason};
 
 enum Carrier {
     Plain(Tcp),
@@ -27,16 +27,18 @@ pub struct Socket {
     /// Where the outcome of a dialled connection's first read is reported. `None` after that.
     first_read: Option<FirstRead>,
     liveness: Arc<()>,
+    /// Completes when the other side's secret has been removed. `None` if that cannot happen.
+    removal: Option<Removal>,
 }
 
 impl Socket {
     pub fn plain(tcp: Tcp) -> Self {
-        Socket { carrier: Carrier::Plain(tcp), first_read: None, liveness: Arc::default() }
+        Socket { carrier: Carrier::Plain(tcp), first_read: None, liveness: Arc::default(), removal: None }
     }
 
-    pub fn secured(stream: impl Into<TlsStream<Tcp>>) -> Self {
+    pub fn secured(stream: impl Into<TlsStream<Tcp>>, removal: Option<Removal>) -> Self {
         let carrier = Carrier::Secured(Box::new(stream.into()));
-        Socket { carrier, first_read: None, liveness: Arc::default() }
+        Socket { carrier, first_read: None, liveness: Arc::default(), removal }
     }
 
     /// Returns a reference that is valid until this socket is dropped, which happens when its connection ends.
@@ -70,6 +72,12 @@ impl Carrier {
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if this.removal.as_mut().is_some_and(|removal| removal.as_mut().poll(cx).is_ready()) {
+            // A finished future must not be polled again.
+            this.removal = Some(Box::pin(std::future::ready(())));
+            let why = "the secret of this connection has been removed";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)));
+        }
         let before = buf.filled().len();
         let polled = this.carrier.poll_read(cx, buf);
         match polled {

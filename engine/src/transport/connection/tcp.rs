@@ -19,6 +19,15 @@ impl Tcp {
     pub fn new(stream: TcpStream) -> Self {
         Tcp { _inherited: Inherited::note(&stream), stream }
     }
+
+    /// Waits for the first byte, and leaves it to be read.
+    pub async fn first_byte(&self) -> io::Result<u8> {
+        let mut byte = 0;
+        match self.stream.peek(std::slice::from_mut(&mut byte)).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(byte),
+        }
+    }
 }
 
 impl AsyncRead for Tcp {

@@ -64,7 +64,7 @@ async fn bind_within(config: &TransportConfig, patience: Duration) -> Result<Bou
     match first {
         Some(addr) => {
             let listens: Vec<IpAddr> = listeners.iter().filter_map(|l| l.local_addr().ok()).map(|a| a.ip()).collect();
-            warnings.extend(open_to_others(config.tls.is_some(), &listens));
+            warnings.extend(open_to_others(config, &listens)?);
             Ok(Bound { listeners, addr, warnings })
         }
         None => Err(refusal(field, addr, &failure)),
@@ -104,13 +104,28 @@ fn only_here(host: &str, port: u16, found: &[SocketAddr]) -> Option<String> {
     ))
 }
 
-/// Returns a warning if other machines can reach this node, and it has no certificates.
-fn open_to_others(secured: bool, listens: &[IpAddr]) -> Option<String> {
-    let open = listens.iter().find(|ip| !secured && !ip.is_loopback())?;
-    Some(format!(
-        "this node is listening on {open} without TLS: anyone who can reach this port can read and change all data. \
-         Keep it on a trusted network, or create certificates: raftify_cli tls init"
-    ))
+/// Rejects a node that other machines could use without a credential, unless it is meant to be insecure. Then it
+/// returns a warning.
+fn open_to_others(config: &TransportConfig, listens: &[IpAddr]) -> Result<Option<String>> {
+    let is_secured = config.tls.as_ref().is_some_and(|tls| !tls.allows_plaintext);
+    let Some(open) = listens.iter().find(|ip| !is_secured && !ip.to_canonical().is_loopback()) else { return Ok(None) };
+    if !config.is_insecure {
+        let message = format!(
+            "it is not set, so any machine that reaches {open} could read and change all data; create one with \
+             `raftify_cli secret new`, and set it as RAFTIFY_SECRET on every node. To keep a cluster that already runs \
+             in plaintext, set RAFTIFY_INSECURE=1"
+        );
+        return Err(Error::config("secret", message));
+    }
+
+    let remedy = match config.tls {
+        Some(_) => "Once every node has the secret and every client a token, restart it without insecure",
+        None => "Keep it on a trusted network, or give the cluster a secret: raftify_cli secret new",
+    };
+    Ok(Some(format!(
+        "this node is listening on {open} without TLS, because insecure is set: anyone who can reach this port can read \
+         and change all data. {remedy}"
+    )))
 }
 
 fn refusal(field: &str, addr: &str, e: &io::Error) -> Error {
@@ -132,6 +147,8 @@ fn refusal(field: &str, addr: &str, e: &io::Error) -> Error {
 mod tests {
     use super::*;
     use crate::config::Config;
+    use crate::transport::tls::Tls;
+    use crate::transport::tls::test_ca::Ca;
 
     async fn listen_on(addr: &str) -> Result<Bound> {
         bind_within(&TransportConfig::new(1, addr, &Config::default()), Duration::ZERO).await
@@ -163,15 +180,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_certificates_that_other_machines_can_reach_says_so() {
+    fn a_node_that_other_machines_can_reach_needs_tls_or_insecure() {
         let ips = |ips: &[&str]| ips.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
-        for (secured, listens, told) in [
-            (false, &["127.0.0.1", "::1"][..], false),
-            (false, &["127.0.0.1", "10.0.0.1"], true),
-            (false, &["0.0.0.0"], true),
-            (true, &["0.0.0.0"], false),
-        ] {
-            assert_eq!(open_to_others(secured, &ips(listens)).is_some(), told, "{listens:?}");
+        let plain = TransportConfig::new(1, "", &Config::default());
+        let insecure = TransportConfig { is_insecure: true, ..plain.clone() };
+        let dir = tempfile::tempdir().unwrap();
+        let secured =
+            TransportConfig { tls: Tls::of_client(&Ca::new("ours").files(dir.path())).unwrap(), ..plain.clone() };
+
+        assert_eq!(open_to_others(&plain, &ips(&["127.0.0.1", "::1", "::ffff:127.0.0.1"])), Ok(None));
+        for listens in [&["127.0.0.1", "192.0.2.1"][..], &["0.0.0.0"], &["::"]] {
+            let error = open_to_others(&plain, &ips(listens)).unwrap_err();
+            assert_eq!(error.field.as_deref(), Some("secret"));
+            assert!(open_to_others(&insecure, &ips(listens)).unwrap().unwrap().contains("without TLS"));
+            assert_eq!(open_to_others(&secured, &ips(listens)), Ok(None));
         }
     }
 

@@ -1,10 +1,11 @@
-//! Reports when a node's certificate expires, and warns in the log before it does.
+//! Notices changed certificate and secret files. Reports when a node's certificate expires, and warns before it does.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::config::TlsFiles;
 use crate::transport::state::shared::TransportShared;
+use crate::transport::tls::LOOK;
 use crate::transport::tls::expiry::PathExpiry;
 
 /// A node that makes no new connections notices renewed files only through this check.
@@ -14,16 +15,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub async fn watch(shared: Arc<TransportShared>) {
     let Some(tls) = &shared.config.tls else { return };
     let mut stop = shared.stop.clone();
+    // A removed secret must close its connections promptly.
+    let interval = if tls.has_credential_file() { LOOK } else { CHECK_INTERVAL };
     let mut warned = Vec::new();
     loop {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        let due = shared.report_expiry().map(|path| warnings(&path, tls.files(), now)).unwrap_or_default();
+        let expiry = shared.report_expiry().zip(tls.files());
+        let due = expiry.map(|(path, files)| warnings(&path, files, now)).unwrap_or_default();
         for message in due.iter().filter(|message| !warned.contains(*message)) {
             shared.log(slog::Level::Warning, message.clone());
         }
         warned = due;
         tokio::select! {
-            () = tokio::time::sleep(CHECK_INTERVAL) => drop(shared.server_config().await),
+            () = tokio::time::sleep(interval) => drop(shared.accepting().await),
             () = async { drop(stop.wait_for(|stop| *stop).await) } => return,
         }
     }

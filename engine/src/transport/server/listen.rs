@@ -22,7 +22,8 @@ use crate::transport::connection::tcp::Tcp;
 use crate::transport::state::access::Caller;
 use crate::transport::state::connection_limiter::{ConnectionLimiter, ConnectionSlot, full};
 use crate::transport::state::shared::TransportShared;
-use crate::transport::tls::reason::{Side, handshake};
+use crate::transport::tls::identity::Identity;
+use crate::transport::tls::reason::{Side, handshake, starts_handshake};
 use crate::transport::tls::verifier::diagnosed;
 
 /// The maximum number of concurrent streams per connection. Each unary `Call` uses one.
@@ -117,7 +118,7 @@ async fn accept(
     }
 }
 
-/// Performs the TLS handshake, and passes the connection on once the other side's certificate is accepted.
+/// Passes the connection on once the other side's certificate is accepted, or if it may do without one.
 async fn secure(
     shared: &TransportShared,
     tcp: Tcp,
@@ -126,24 +127,34 @@ async fn secure(
     connections: mpsc::Sender<io::Result<GuardedSocket>>,
 ) -> Result<(), String> {
     let mut stop = shared.stop.clone();
-    let patience = shared.config.hello_timeout;
-    let own = || shared.config.tls.as_ref().map(|tls| tls.own_chain());
-    let shake_hands = async {
-        let Some(config) = shared.server_config().await else { return Ok(None) };
-        match timeout(patience, diagnosed(TlsAcceptor::from(config).accept(tcp))).await {
-            Ok(Ok(stream)) => Ok(Some(stream)),
-            // A caller that disconnects before the handshake was only checking whether the port is open.
-            Ok(Err(e)) => handshake(&e, Side::Taken, own().as_deref()).map_or(Ok(None), Err),
-            Err(_) => Err(format!("it presented no certificate within {patience:?}; check that it uses TLS")),
-        }
-    };
-    let stream = tokio::select! {
-        shaken = shake_hands => shaken?,
+    let identified = tokio::select! {
+        identified = identify(shared, tcp) => identified?,
         _ = stop.wait_for(|stop| *stop) => None,
     };
-    if let Some((stream, tls)) = stream.zip(shared.config.tls.as_ref()) {
-        let caller = Caller { addr: from, identity: Some(tls.identify(stream.get_ref().1.peer_certificates())) };
-        let _ = connections.send(Ok(GuardedSocket::new(Socket::secured(stream), shared, slot, caller))).await;
+    if let Some((socket, identity)) = identified {
+        let _ = connections.send(Ok(GuardedSocket::new(socket, shared, slot, Caller { addr: from, identity }))).await;
     }
     Ok(())
+}
+
+/// Performs the TLS handshake. Returns `None` if the caller disconnects before it, and so was only checking whether the
+/// port is open.
+async fn identify(shared: &TransportShared, tcp: Tcp) -> Result<Option<(Socket, Option<Identity>)>, String> {
+    let Some((tls, loaded)) = shared.config.tls.as_ref().zip(shared.accepting().await) else { return Ok(None) };
+    let shake_hands = async {
+        if tls.allows_plaintext && !starts_handshake(tcp.first_byte().await?) {
+            return Ok((Socket::plain(tcp), None));
+        }
+        let stream = diagnosed(TlsAcceptor::from(Arc::clone(&loaded.server)).accept(tcp)).await?;
+        let chain = stream.get_ref().1.peer_certificates();
+        let (identity, removal) = (Identity::of(chain, &loaded.roles), tls.secret_removed(chain));
+        Ok((Socket::secured(stream, removal), Some(identity)))
+    };
+
+    let patience = shared.config.hello_timeout;
+    match timeout(patience, shake_hands).await {
+        Ok(Ok(identified)) => Ok(Some(identified)),
+        Ok(Err(error)) => handshake(&error, Side::Taken, Some(&loaded.own)).map_or(Ok(None), Err),
+        Err(_) => Err(format!("it presented no certificate within {patience:?}; check that it uses TLS")),
+    }
 }

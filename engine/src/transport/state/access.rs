@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::shared::TransportShared;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{MemberChange, Request, has_prefix};
-use crate::transport::tls::identity::Identity;
+use crate::transport::tls::identity::{Identity, Proof};
 use crate::transport::tls::roles::Role;
 
 /// The longest description of an action in the log, in characters.
@@ -113,11 +113,25 @@ impl Caller {
     }
 
     fn denial(&self, needed: Role, verb: &str) -> Option<String> {
-        let Identity { name, role } = self.identity.as_ref()?;
-        let why = match role {
-            Ok(role) if *role >= needed => return None,
-            Ok(role) => format!("has the role {role}, which may not {verb}; use one with the role {needed}"),
-            Err(why) => why.clone(),
+        let Identity { name, role, proof } = self.identity.as_ref()?;
+        let why = match (role, proof) {
+            (Ok(role), _) if *role >= needed => return None,
+            (Ok(role), Proof::Token) => {
+                let remedy = match needed {
+                    Role::Node => "the cluster's secret".into(),
+                    _ => format!("one from `raftify_cli secret token {needed}`"),
+                };
+                return Some(format!(
+                    "permission denied: the token has the role {role}, which may not {verb}; use {remedy}"
+                ));
+            }
+            (Ok(_), Proof::ClientCertificateWithoutRole) => {
+                format!("has no role, so it counts as a client, which may not {verb}; use one with the role {needed}")
+            }
+            (Ok(role), Proof::Certificate) => {
+                format!("has the role {role}, which may not {verb}; use one with the role {needed}")
+            }
+            (Err(why), _) => why.clone(),
         };
         Some(format!("permission denied: the certificate {name:?} {why}"))
     }

@@ -43,6 +43,8 @@ pub struct TransportConfig {
     pub max_streams: usize,
     /// Certificates for all connections; `None` means connections without TLS.
     pub tls: Option<Arc<Tls>>,
+    /// Whether the node may listen beyond loopback without `tls`.
+    pub is_insecure: bool,
     /// Commands and queries that start with these bytes need the admin role. Empty if none do.
     pub admin_prefix: Vec<u8>,
 }
@@ -68,6 +70,7 @@ impl TransportConfig {
             max_connections: connections_for(getrlimit(Resource::Nofile).current, Limits::of(config).total),
             max_streams: 256,
             tls: None,
+            is_insecure: false,
             admin_prefix: config.admin_prefix.clone(),
         }
     }

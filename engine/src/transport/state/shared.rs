@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
-use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::config::TransportConfig;
@@ -17,6 +16,7 @@ use crate::tasks::TaskOutcome;
 use crate::transport::connection::host_names::HostNames;
 use crate::transport::protocol::calls_codec::MembersWire;
 use crate::transport::tls::expiry::PathExpiry;
+use crate::transport::tls::loaded::Loaded;
 use crate::transport::tls::{DialConfig, News};
 use crate::transport::types::incoming::Incoming;
 use crate::transport::types::lane::Lane;
@@ -107,7 +107,7 @@ impl TransportShared {
     /// Reports the expiry of the certificates that connections use now, and returns it.
     pub fn report_expiry(&self) -> Option<PathExpiry> {
         let now = UnixTime::now();
-        let path = self.config.tls.as_ref()?.own_chain().expiry(now);
+        let path = self.config.tls.as_ref()?.own_chain()?.expiry(now);
         let _ = self.incoming.send(Incoming::CertificateExpiry {
             expires: path.as_ref().map(PathExpiry::expires),
             renewal_due: path.as_ref().map(PathExpiry::renewal_due),
@@ -139,10 +139,10 @@ impl TransportShared {
     }
 
     /// Returns what is needed to accept connections with TLS, if certificates are in use.
-    pub async fn server_config(&self) -> Option<Arc<ServerConfig>> {
-        let (config, news) = self.config.tls.as_ref()?.server_config().await;
+    pub async fn accepting(&self) -> Option<Loaded> {
+        let (loaded, news) = self.config.tls.as_ref()?.current().await;
         self.report_reload(news);
-        Some(config)
+        Some(loaded)
     }
 
     /// Ends the streams that this peer has opened to this node.

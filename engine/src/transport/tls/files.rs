@@ -1,45 +1,34 @@
-//! Validates the TLS settings, reads the certificate files, and builds the rustls configurations.
+//! Validates the TLS settings, and reads the certificate files.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::RootCertStore;
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::{Error as PemError, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::version::TLS13;
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 
 use super::certificate::{Certificate, Chain};
 use super::commands::{self, Content};
 use super::diagnosis::{ca_as_leaf, parse_fault};
 use super::fault::{Cure, Fault, with_note};
-use super::identity::Identity;
+use super::identity::{Identity, has_role};
 use super::key::Key;
 use super::key_type::SUPPORTED_KEYS;
+use super::loaded::{Loaded, Own, provider};
 use super::own_chain::{OwnChain, with_command};
 use super::pem;
 use super::roles::Roles;
 use super::trust::Purpose;
 use super::verifier::Verifier;
-use crate::config::{Config, TlsFiles};
+use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};
 
 /// The maximum number of bytes read from a file, far more than any certificate file needs.
 const MAX_FILE: u64 = 4 << 20;
-const H2: &[u8] = b"h2";
-
-/// The configurations built from the files.
-#[derive(Clone, Debug)]
-pub struct Loaded {
-    pub server: Arc<ServerConfig>,
-    pub client: Arc<ClientConfig>,
-    pub own: Arc<OwnChain>,
-}
 
 struct CertificateFile {
     all: Vec<CertificateDer<'static>>,
@@ -56,12 +45,6 @@ fn of_file(field: &str, path: &Path, what: impl std::fmt::Display) -> Error {
 /// Converts `name` to the form that certificates use: a host name or an IP address.
 pub fn server_name(name: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(name.trim_matches(['[', ']']).to_owned()).ok()
-}
-
-/// Checks all settings of a node, including those of TLS.
-pub fn validate(config: &Config) -> Result<()> {
-    config.validate_without_tls()?;
-    check(&config.tls)
 }
 
 /// Checks that either all TLS files are configured or none. Does not access the files.
@@ -82,11 +65,6 @@ pub fn check(files: &TlsFiles) -> Result<()> {
         ));
     }
     Roles::new(files).map(drop)
-}
-
-#[expect(deprecated, reason = "ring has no post-quantum algorithms, but `key` and the diagnoses depend on its rules")]
-pub(super) fn provider() -> CryptoProvider {
-    ring::default_provider()
 }
 
 /// Reads the files and checks them. `host` is the name that other nodes expect in this node's
@@ -114,32 +92,14 @@ pub fn load(files: &TlsFiles, host: Option<&ServerName<'static>>) -> Result<Load
         verifier: Arc::clone(&verifier),
         loaded_at: UnixTime::now(),
     });
+    let mut roles = Roles::new(files)?;
     if let Some(host) = host {
-        check_own(files, &own, host).map_err(noted)?;
+        check_own(files, &own, host, &roles).map_err(noted)?;
+        roles.node_has_role = has_role(&own.chain);
     }
 
     let certified = Arc::new(SingleCertAndKey::from(certified));
-    let versions = |e: rustls::Error| Error::not_done(ErrorCode::Internal, format!("TLS cannot be set up: {e}"));
-    let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&[&TLS13])
-        .map_err(versions)?
-        .with_client_cert_verifier(verifier.clone())
-        .with_cert_resolver(certified.clone());
-    // rustls calls every other verifier dangerous. This one leaves each decision to rustls's own.
-    let mut client = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13])
-        .map_err(versions)?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_client_cert_resolver(certified);
-    server.alpn_protocols = vec![H2.to_vec()];
-    client.alpn_protocols = vec![H2.to_vec()];
-    // Disable session resumption, so that both sides authenticate on every connection. A session ticket would skip
-    // that, and would outlive the certificate it was issued for.
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.send_tls13_tickets = 0;
-    client.resumption = Resumption::disabled();
-    Ok(Loaded { server: Arc::new(server), client: Arc::new(client), own })
+    Loaded::new(provider, verifier, certified, Own::Files(own), roles)
 }
 
 fn verifier(path: &Path, provider: &Arc<CryptoProvider>) -> Result<Verifier> {
@@ -195,7 +155,7 @@ fn mismatch(files: &TlsFiles, key: &Key, chain: &[CertificateDer<'static>], host
 
 /// Verifies this node's certificate as the other members will, so that any problem is reported on the node that has
 /// the files.
-fn check_own(files: &TlsFiles, own: &OwnChain, host: &ServerName<'_>) -> Result<()> {
+fn check_own(files: &TlsFiles, own: &OwnChain, host: &ServerName<'_>, roles: &Roles) -> Result<()> {
     let sides = [(Purpose::Server(host), "that they connect to"), (Purpose::Client, "that connects to them")];
     for (purpose, side) in sides {
         own.verify(purpose, own.loaded_at).map_err(|explanation| {
@@ -203,7 +163,7 @@ fn check_own(files: &TlsFiles, own: &OwnChain, host: &ServerName<'_>) -> Result<
             of_file("tls_cert", &files.cert, why)
         })?;
     }
-    let identity = Identity::of(Some(&own.chain), &Roles::new(files)?);
+    let identity = Identity::of(Some(&own.chain), roles);
     identity.check_node().map_err(|why| of_file("tls_cert", &files.cert, why))
 }
 

@@ -5,7 +5,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
-use super::certificate::ip_address;
+use super::certificate::{Certificate, ip_address};
 use super::roles::{ROLE_SCHEME, Role, Roles, resembles_role, shortened};
 
 /// The owner of a certificate.
@@ -16,20 +16,36 @@ pub struct Identity {
     /// The role that the certificate grants, or the reason why it grants nothing. The reason completes the phrase
     /// "the certificate".
     pub role: Result<Role, String>,
+    pub proof: Proof,
+}
+
+/// What the owner has presented.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    Certificate,
+    /// A certificate without a role that no node could use, presented to a node whose own has a role.
+    ClientCertificateWithoutRole,
+    /// A certificate that was issued from a secret.
+    Token,
 }
 
 impl Identity {
     /// Reads the first certificate of a chain.
     pub fn of(chain: Option<&[CertificateDer<'_>]>, roles: &Roles) -> Identity {
         let Some(Ok((_, certificate))) = chain.and_then(<[_]>::first).map(|leaf| parse_x509_certificate(leaf)) else {
-            return Identity { name: "unknown".into(), role: Err("cannot be parsed; issue a new one".into()) };
+            let role = Err("cannot be parsed; issue a new one".into());
+            return Identity { name: "unknown".into(), role, proof: Proof::Certificate };
         };
         let name = shortened(&name_of(&certificate));
         let role = match certificate.subject_alternative_name() {
             Ok(names) => roles.of(&uris(names.map_or(&[], |names| &names.value.general_names))),
             Err(_) => Err("has malformed subject alternative names; issue a new one".into()),
         };
-        Identity { name, role }
+        if role == Ok(None) && roles.node_has_role && !may_serve(&certificate) {
+            return Identity { name, role: Ok(Role::Client), proof: Proof::ClientCertificateWithoutRole };
+        }
+        let proof = if roles.are_tokens { Proof::Token } else { Proof::Certificate };
+        Identity { name, role: role.map(|role| role.unwrap_or(Role::Node)), proof }
     }
 
     /// Checks that the owner may act as a member. The error completes the phrase "the certificate".
@@ -39,6 +55,17 @@ impl Identity {
             role => Err(format!("has the role {role}, but a node needs one with {ROLE_SCHEME}:node")),
         }
     }
+}
+
+/// Whether the first certificate of a chain names a role.
+pub fn has_role(chain: &[CertificateDer<'_>]) -> bool {
+    let leaf = chain.first().and_then(Certificate::parse);
+    leaf.is_some_and(|leaf| matches!(Roles::default().of(&uris(leaf.alternative_names())), Ok(Some(_))))
+}
+
+/// A certificate that lists no extended key usage has them all.
+fn may_serve(certificate: &X509Certificate<'_>) -> bool {
+    certificate.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth))
 }
 
 fn name_of(certificate: &X509Certificate<'_>) -> String {
@@ -92,6 +119,25 @@ mod tests {
             });
             let chain = [CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap()];
             assert_eq!(Identity::of(Some(&chain), &Roles::default()).name, expected);
+        }
+    }
+
+    #[test]
+    fn a_certificate_without_a_role_is_a_client_if_the_node_has_a_role_and_it_could_not_be_a_node() {
+        use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        let cases = [
+            (true, vec![ClientAuth], Role::Client),
+            (true, vec![ClientAuth, ServerAuth], Role::Node),
+            (true, vec![], Role::Node),
+            (false, vec![ClientAuth], Role::Node),
+        ];
+        for (node_has_role, usages, expected) in cases {
+            let mut roles = Roles::default();
+            roles.node_has_role = node_has_role;
+            let pair = Ca::new("ours").issue(|p| p.extended_key_usages = usages);
+            let chain = [CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap()];
+            assert!(!has_role(&chain));
+            assert_eq!(Identity::of(Some(&chain), &roles).role, Ok(expected));
         }
     }
 

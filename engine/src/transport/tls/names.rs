@@ -38,12 +38,30 @@ pub fn host_fault(leaf: &Certificate<'_>, host: &ServerName<'_>) -> Option<Fault
         return Some(Fault::new(Cure::Reissue, problem, format_args!("issue it again with {entry}")));
     }
 
+    let domain = expected.trim_end_matches('.').split_once('.').map(|(_, domain)| domain);
+    let is_its_wildcard =
+        |text: &&&str| text.strip_prefix("*.").zip(domain).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
+    if let Some(wildcard) = ignored.iter().find(is_its_wildcard) {
+        let problem = format!(
+            "has a wildcard that does not match {expected}, because at least two labels must follow the asterisk: the \
+             subjectAltName of {name} has DNS:{wildcard}"
+        );
+        let advice =
+            format!("issue it again with {entry}, or use longer host names, such as those under {wildcard}.example");
+        return Some(Fault::new(Cure::Reissue, problem, advice));
+    }
+
     let mut field = format!("the subjectAltName of {name} lacks {entry}");
     if !ignored.is_empty() {
         let entries = listed(ignored.iter().map(|text| format!("DNS:{text}")));
         field += &format!(", and has entries that are not valid host names ({entries})");
     }
-    Some(if valid.is_empty() {
+    Some(if valid.is_empty() && ignored.iter().any(|text| text.contains('*')) {
+        let problem = format!(
+            "has a wildcard that matches no host, because it must be a whole first label that two more follow: {field}"
+        );
+        Fault::new(Cure::Reissue, problem, format_args!("issue one for {expected}"))
+    } else if valid.is_empty() {
         let problem =
             format!("has no host among its subject alternative names, and the common name does not count: {field}");
         Fault::new(Cure::Reissue, problem, format_args!("issue one for {expected}"))

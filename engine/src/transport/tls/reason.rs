@@ -4,9 +4,10 @@ use std::fmt::Debug;
 use std::io;
 
 use tokio_rustls::rustls::pki_types::UnixTime;
-use tokio_rustls::rustls::{AlertDescription, Error};
+use tokio_rustls::rustls::{AlertDescription, Error, InvalidMessage};
 
 use super::fault::{Fault, with_note, words};
+use super::loaded::Own;
 use super::own_chain::OwnChain;
 use super::trust::Purpose;
 
@@ -19,12 +20,20 @@ pub enum Side {
 
 /// The error of a connection without TLS to a listener that wants TLS.
 #[derive(Debug, thiserror::Error)]
-#[error("the server requires TLS; set tls_cert, tls_key and tls_ca on this side too")]
+#[error(
+    "the server requires TLS; set RAFTIFY_ACCESS_TOKEN or RAFTIFY_SECRET if its cluster has a secret, or else tls_cert, tls_key \
+     and tls_ca"
+)]
 pub struct Expected;
 
 /// Explains a handshake failure. Returns `None` if the failure is unrelated to TLS.
-pub fn handshake(error: &io::Error, side: Side, own: Option<&OwnChain>) -> Option<String> {
+pub fn handshake(error: &io::Error, side: Side, own: Option<&Own>) -> Option<String> {
     let inner = error.get_ref()?;
+    let own = match own {
+        Some(Own::Keyring { name, .. }) => return with_secret(error, side, name),
+        Some(Own::Files(own)) => Some(own.as_ref()),
+        None => None,
+    };
     if let Some(expected) = inner.downcast_ref::<Expected>() {
         return Some(expected.to_string());
     }
@@ -45,6 +54,42 @@ pub fn handshake(error: &io::Error, side: Side, own: Option<&OwnChain>) -> Optio
         (Error::AlertReceived(alert), _) => with_note(alerted(*alert, side, own?), own?.skipped.as_deref()),
         (other, _) => broken(other),
     })
+}
+
+/// Explains a failure on a side whose secrets or tokens are in the setting or variable `name`.
+fn with_secret(error: &io::Error, side: Side, name: &str) -> Option<String> {
+    let mismatch = || match side {
+        Side::Dialled => format!(
+            "it has another secret than the one that {name} comes from, or it uses certificates; check the address, and \
+             use its cluster's secret or a token from that secret"
+        ),
+        Side::Taken => {
+            "it has neither this node's secret nor a token from it; give a node the same secret, and a client \
+                        the output of `raftify_cli secret token client`"
+                .into()
+        }
+    };
+    let inner = error.get_ref()?;
+    if inner.is::<Fault>() {
+        return Some(mismatch());
+    }
+    Some(match (inner.downcast_ref::<Error>()?, side) {
+        (Error::InvalidCertificate(_) | Error::NoCertificatesPresented | Error::AlertReceived(_), _) => mismatch(),
+        (Error::InvalidMessage(_), Side::Dialled) => format!(
+            "the server does not use TLS; give it the secret too, or else unset {name} or set RAFTIFY_INSECURE=1 on this \
+             side"
+        ),
+        (Error::InvalidMessage(_), Side::Taken) => "it does not use TLS; give it the secret or a token, or set \
+                                                    RAFTIFY_INSECURE=1 on this node to accept every caller"
+            .into(),
+        (other, _) => broken(other),
+    })
+}
+
+/// Whether a dialled server has answered with something other than TLS.
+pub fn speaks_no_tls(error: &io::Error) -> bool {
+    let error = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+    matches!(error, Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)))
 }
 
 /// Explains an alert with which the other side has ended the handshake.
@@ -111,4 +156,9 @@ fn broken(why: &impl Debug) -> String {
 /// connection. HTTP/2 never starts with these bytes.
 pub fn is_alert(bytes: &[u8]) -> bool {
     matches!(bytes, [0x15, 0x03, ..])
+}
+
+/// Whether a caller's first byte starts a TLS handshake. HTTP/2 starts with a letter.
+pub fn starts_handshake(byte: u8) -> bool {
+    byte == 0x16
 }

@@ -42,9 +42,17 @@ impl fmt::Display for Role {
 pub struct Roles {
     required: bool,
     by_spiffe_id: BTreeMap<String, Role>,
+    /// Whether this node's own certificate names its role.
+    pub node_has_role: bool,
+    /// Whether the certificates are issued from a secret.
+    pub are_tokens: bool,
 }
 
 impl Roles {
+    pub fn of_tokens() -> Roles {
+        Roles { required: true, are_tokens: true, ..Roles::default() }
+    }
+
     /// Errors: `InvalidConfig` if `tls_roles` is malformed.
     pub fn new(files: &TlsFiles) -> Result<Roles> {
         let mut by_spiffe_id = BTreeMap::new();
@@ -60,19 +68,19 @@ impl Roles {
                 return Err(invalid("gives a second role to this ID; remove one"));
             }
         }
-        Ok(Roles { required: files.require_role, by_spiffe_id })
+        Ok(Roles { required: files.require_role, by_spiffe_id, ..Roles::default() })
     }
 
-    /// Returns the role of a certificate with these URIs, or the reason why it has no rights. The reason completes the
-    /// phrase "the certificate".
+    /// Returns the role of a certificate with these URIs, `None` if it needs none, or the reason why it has no rights.
+    /// The reason completes the phrase "the certificate".
     ///
-    /// A misspelt role must not count as a missing one, which has all rights. So any URI that resembles a role has to
-    /// be a valid one, and once SPIFFE IDs are listed, an unlisted one has no rights.
-    pub fn of(&self, uris: &[&str]) -> Result<Role, String> {
+    /// A misspelt role must not count as a missing one, which may have all rights. So any URI that resembles a role has
+    /// to be a valid one, and once SPIFFE IDs are listed, an unlisted one has no rights.
+    pub fn of(&self, uris: &[&str]) -> Result<Option<Role>, String> {
         // The SPIFFE standard allows a certificate only one URI.
         let id = if let [uri] = uris { spiffe_id(uri) } else { None };
         if let Some(role) = id.as_ref().and_then(|id| self.by_spiffe_id.get(id)) {
-            return Ok(*role);
+            return Ok(Some(*role));
         }
         let mut named = uris.iter().map(|uri| uri.trim().to_ascii_lowercase()).filter(|uri| resembles_role(uri));
         let fix = || format!("issue one with exactly one URI such as {ROLE_SCHEME}:client (or node, admin, read-only)");
@@ -80,9 +88,9 @@ impl Roles {
             (Some(_), Some(_)) => Err(format!("has several roles; {}", fix())),
             (Some(uri), None) => {
                 let role = Role::ALL.into_iter().find(|role| uri == format!("{ROLE_SCHEME}:{role}"));
-                role.ok_or_else(|| format!("has the unknown role {:?}; {}", shortened(&uri), fix()))
+                role.map(Some).ok_or_else(|| format!("has the unknown role {:?}; {}", shortened(&uri), fix()))
             }
-            _ if self.by_spiffe_id.is_empty() && !self.required => Ok(Role::Node),
+            _ if self.by_spiffe_id.is_empty() && !self.required => Ok(None),
             _ => Err(match id {
                 Some(id) => format!("has no role; add its SPIFFE ID {:?} to tls_roles", shortened(&id)),
                 None if self.required => format!("has no role, and tls_require_role is set; {}", fix()),
@@ -125,8 +133,8 @@ mod tests {
     #[test]
     fn a_role_is_read_in_any_case_and_among_other_names() {
         let strict = roles("", true).unwrap();
-        assert_eq!(strict.of(&["spiffe://shop/web", "Raftify-Role:READ-ONLY"]), Ok(Role::ReadOnly));
-        assert_eq!(Roles::default().of(&["spiffe://shop/raftify-role"]), Ok(Role::Node));
+        assert_eq!(strict.of(&["spiffe://shop/web", "Raftify-Role:READ-ONLY"]), Ok(Some(Role::ReadOnly)));
+        assert_eq!(Roles::default().of(&["spiffe://shop/raftify-role"]), Ok(None));
         assert!(strict.of(&["spiffe://shop/web"]).unwrap_err().contains("has no role"));
     }
 
@@ -143,10 +151,10 @@ mod tests {
     #[test]
     fn only_the_exact_spiffe_id_gets_the_listed_role() {
         let listed = roles(" SPIFFE://Shop/web = Client, spiffe://shop/raft=node,", false).unwrap();
-        assert_eq!(listed.of(&["spiffe://shop/web"]), Ok(Role::Client));
-        assert_eq!(listed.of(&["spiffe://SHOP/raft"]), Ok(Role::Node));
-        assert_eq!(listed.of(&["raftify-role:admin"]), Ok(Role::Admin));
-        assert_eq!(listed.of(&["spiffe://shop/raft", "raftify-role:read-only"]), Ok(Role::ReadOnly));
+        assert_eq!(listed.of(&["spiffe://shop/web"]), Ok(Some(Role::Client)));
+        assert_eq!(listed.of(&["spiffe://SHOP/raft"]), Ok(Some(Role::Node)));
+        assert_eq!(listed.of(&["raftify-role:admin"]), Ok(Some(Role::Admin)));
+        assert_eq!(listed.of(&["spiffe://shop/raft", "raftify-role:read-only"]), Ok(Some(Role::ReadOnly)));
         let unlisted: [&[&str]; 7] = [
             &[],
             &["spiffe://shop/Web"],

@@ -23,7 +23,7 @@ fn as_node(files: &TlsFiles) -> Option<Arc<Tls>> {
     Tls::of_node(files, "127.0.0.1:0").unwrap()
 }
 
-fn with(id: NodeId, tls: Option<Arc<Tls>>) -> TransportConfig {
+pub(super) fn with(id: NodeId, tls: Option<Arc<Tls>>) -> TransportConfig {
     TransportConfig { tls, ..settings(id, "127.0.0.1:0") }
 }
 
@@ -44,7 +44,7 @@ async fn two() -> Two {
 }
 
 /// Returns what `host` reports for the log, or about a node that it cannot dial. Skips expiry warnings.
-async fn told(host: &mut Host) -> String {
+pub(super) async fn told(host: &mut Host) -> String {
     host.until(|i| match i {
         Incoming::Log { message, .. } if !message.starts_with("the certificate ") => Some(message),
         Incoming::DialFailed { why, .. } => Some(format!("{:?} {}", why.code, why.reason)),
@@ -180,6 +180,26 @@ fn nodes_with_certificates_of_one_ca_exchange_frames_snapshots_and_calls() {
 }
 
 #[test]
+fn a_wildcard_that_cannot_match_is_explained() {
+    let ca = Ca::new("ours");
+    let dir = tempfile::tempdir().unwrap();
+    let refusal = |names: &[&str], host: &str| {
+        let names = names.iter().map(|name| SanType::DnsName((*name).try_into().unwrap()));
+        let pair = ca.issue(|p| p.subject_alt_names = names.collect());
+        Tls::of_node(&write(dir.path(), &pair, &ca.pem), &format!("{host}:7")).err().map(|error| error.message)
+    };
+
+    assert_eq!(refusal(&["*.db.example"], "db-0.db.example"), None);
+    for names in [&["*.db"][..], &["*.DB", "db.example"]] {
+        let message = refusal(names, "db-0.db").unwrap();
+        assert!(message.contains("two labels must follow") && message.contains("DNS:db-0.db"), "{message}");
+    }
+    for name in ["*", "db-*.db.example", "*.*.example"] {
+        assert!(refusal(&[name], "db-0.db.example").unwrap().contains("wildcard that matches no host"), "{name}");
+    }
+}
+
+#[test]
 fn who_has_no_good_certificate_gets_nowhere_and_both_sides_say_why() {
     run(async {
         let Two { ca, mut a, mut b, .. } = two().await;
@@ -190,7 +210,7 @@ fn who_has_no_good_certificate_gets_nowhere_and_both_sides_say_why() {
         // Each case: the dialling node's certificates, the code and the text that it is told, and
         // the text that the other node logs.
         let cases = [
-            (None, "Tls", "requires TLS; set tls_cert", "it does not use TLS"),
+            (None, "Tls", "or else tls_cert, tls_key and tls_ca", "it does not use TLS"),
             (Some((&strange, &ca.pem)), "Tls", "cert.pem to its tls_ca", "is not signed by a CA in tls_ca"),
             (
                 Some((&strange, &other.pem)),

@@ -39,6 +39,8 @@ pub struct Verifier {
     pub trust: Trust,
     of_servers: Arc<WebPkiServerVerifier>,
     of_clients: Arc<dyn ClientCertVerifier>,
+    /// Whether a dialled server learns which CAs are trusted. A file may list too many for that.
+    names_its_cas: bool,
 }
 
 impl Verifier {
@@ -55,7 +57,12 @@ impl Verifier {
             of_servers: WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider))
                 .build()?,
             of_clients: WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build()?,
+            names_its_cas: false,
         })
+    }
+
+    pub fn naming_its_cas(self) -> Verifier {
+        Verifier { names_its_cas: true, ..self }
     }
 
     /// Verifies a chain as a handshake would.
@@ -119,6 +126,10 @@ impl ServerCertVerifier for Verifier {
         self.of_servers
             .verify_server_cert(leaf, intermediates, host, ocsp_response, now)
             .inspect_err(|_| self.note_fault(leaf, intermediates, Purpose::Server(host), now))
+    }
+
+    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
+        self.names_its_cas.then(|| self.of_clients.root_hint_subjects())
     }
 
     delegate_signature_checks!(of_servers);
