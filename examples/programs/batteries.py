@@ -57,5 +57,5 @@ if __name__ == "__main__":
         Batteries(),
         nodes=NODES,
         node_id=int(sys.argv[1]),
-        config=Config(log_dir="logs/batteries", changed_code="refuse"),
+        config=Config(log_dir="logs/batteries"),
     )

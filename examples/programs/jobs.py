@@ -56,4 +56,4 @@ async def work(client: RaftServiceClient, do: Callable[[str], Awaitable[object]]
 
 
 if __name__ == "__main__":
-    run(Jobs(), nodes=NODES, node_id=int(sys.argv[1]), config=Config(log_dir="logs/jobs", changed_code="refuse"))
+    run(Jobs(), nodes=NODES, node_id=int(sys.argv[1]), config=Config(log_dir="logs/jobs"))

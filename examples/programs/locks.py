@@ -110,4 +110,4 @@ if __name__ == "__main__":
             sys.exit(asyncio.run(run_locked(sys.argv[1], sys.argv[2:])))
         except TimeoutError as error:
             sys.exit(f"lost the lock {sys.argv[1]}: {error}")
-    run(Locks(), nodes=NODES, node_id=int(sys.argv[1]), config=Config(log_dir="logs/locks", changed_code="refuse"))
+    run(Locks(), nodes=NODES, node_id=int(sys.argv[1]), config=Config(log_dir="logs/locks"))

@@ -14,7 +14,7 @@ from batteries import NODES, Batteries
 from raftify_ffi import Config, Raft
 
 node = int(sys.argv[1])
-raft = Raft.build(node, NODES[node], Batteries(), Config(log_dir="logs/web_service", changed_code="refuse"), NODES)
+raft = Raft.build(node, NODES[node], Batteries(), Config(log_dir="logs/web_service"), NODES)
 
 
 async def get(request: web.Request) -> web.Response:

@@ -286,7 +286,9 @@ class Record:
         for run in contents.runs:
             run.until = own_until if run.until is None else min(run.until, own_until)
 
-        self.end_contest(held_index)
+        if self.contested is not None and self.contested.until is None:
+            self.contested.until = held_index
+
         self._begin_comparison(own_until, snapshot_index)
         self._before_state = replace(contents, runs=list(contents.runs))
 
@@ -341,13 +343,9 @@ class Record:
     def contested(self) -> _Run | None:
         return self._deployments.contested
 
-    def begin_contest(self, other: Release) -> None:
-        """Records that a member's release may be applying the entries that this node stores."""
-        self._deployments.contested = _run_of(other, None)
-
-    def end_contest(self, last_index: int) -> None:
-        if self.contested is not None and self.contested.until is None:
-            self.contested.until = last_index
+    def record_contest(self, other: Release, until: int | None) -> None:
+        """Records that a member's release may apply the entries up to this index, or all that this run stores."""
+        self._deployments.contested = _run_of(other, until)
 
     def is_own_entry(self, index: int) -> bool:
         """Returns whether the node may apply an entry without that comparison."""

@@ -279,11 +279,16 @@ class CodeWatch(CodeChecks):
         if outcome is Outcome.REFUSE:
             assert cause is not None
             self.record.fail_comparison(cause)
-            self.record.begin_contest(announcements[cause].release)
+            self.record.record_contest(announcements[cause].release, None)
             self._save()
             raise conflicts[cause]
 
-        self._track_contest([announcements[member].release for member in conflicts], status.last_index)
+        # A node that waits still stores entries, so a member on the replaced release can commit and apply them.
+        for member in conflicts:
+            if self.policy.pair(announcements[member].release).needs_downtime:
+                self.record.record_contest(announcements[member].release, status.last_index)
+                self._save()
+
         if outcome is Outcome.PASS:
             switched_at = max((one.switched_at for one in announcements.values()), default=0)
             self._check_stored_entries(status, switched_at, version, active)
@@ -295,16 +300,6 @@ class CodeWatch(CodeChecks):
             self.record.pass_comparison()
             self._save()
             self.needs_cluster = False
-
-    def _track_contest(self, conflicting: list[Release], last_index: int) -> None:
-        """A node that waits still stores entries, so it lets a member on the replaced release commit and apply them."""
-        replaced = [release for release in conflicting if self.policy.pair(release).needs_downtime]
-        if replaced:
-            self.record.begin_contest(replaced[0])
-            self._save()
-        elif self.record.contested is not None:
-            self.record.end_contest(last_index)
-            self._save()
 
     def _check_stored_entries(self, status: NativeStatus, switched_at: int, version: int, active: int) -> None:
         """Raises `WrongDirectory` if the node would apply commands that a conflicting release has applied elsewhere."""

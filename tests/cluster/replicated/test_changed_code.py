@@ -71,7 +71,7 @@ async def test_a_graceful_stop_under_load_leaves_nothing_to_replay(tmp_path: Pat
 async def test_a_replay_after_a_crash_is_reported_until_the_previous_code_has_run(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    addr, config = free_addrs(1)[0], quick_config(tmp_path)
+    addr, config = free_addrs(1)[0], quick_config(tmp_path, changed_code="report")
     async with Raft.build(1, addr, Bank(), config) as raft:
         await raft.call(Bank.withdraw, 10)
         await raft.close(timeout=0)
@@ -87,7 +87,7 @@ async def test_a_replay_after_a_crash_is_reported_until_the_previous_code_has_ru
 
 async def test_members_that_run_different_code_are_unhealthy_and_a_lagging_one_replays_nothing(tmp_path: Path) -> None:
     program = [Bank]
-    async with LoopCluster(lambda: program[0](), tmp_path) as cluster:
+    async with LoopCluster(lambda: program[0](), tmp_path, changed_code="report") as cluster:
         await cluster.call(Bank.withdraw, 10)
         await cluster.settle()
         await cluster[3].stop()

@@ -385,7 +385,7 @@ async def test_without_a_dry_run_a_differing_replay_is_neither_read_nor_stored(
 
 async def test_a_repair_ends_the_report_and_outdates_the_hashes(load: Load, tmp_path: Path) -> None:
     old = release = load(PROGRAM)
-    async with LoopCluster(lambda: release.Billing(), tmp_path, verify_interval=0) as cluster:
+    async with LoopCluster(lambda: release.Billing(), tmp_path, changed_code="report", verify_interval=0) as cluster:
         leader = cluster.leader
         follower = next(node for node in cluster.nodes if node is not leader)
         await leader.raft.call(old.Billing.bill, 100)

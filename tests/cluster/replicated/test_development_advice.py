@@ -34,7 +34,8 @@ class WithOtherCode(Replicated, name="Counter"):
     ("edited", "policy"), [(WithField, "report"), (WithField, "refuse"), (WithOtherCode, "refuse")]
 )
 async def test_the_error_ends_with_the_advice(tmp_path: Path, edited: type[Replicated], policy: str) -> None:
-    async with one_node(tmp_path, First(), changed_code=policy) as raft:
+    snapshot_timeout = 0 if edited is WithOtherCode else 20  # after a graceful stop, that edit would start
+    async with one_node(tmp_path, First(), changed_code=policy, shutdown_snapshot_timeout=snapshot_timeout) as raft:
         await raft.call(First.add)
 
     with pytest.raises(RaftError, match=r"you can delete \S+node-1 and .* to start without data$") as caught:

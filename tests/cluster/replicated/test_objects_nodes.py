@@ -309,7 +309,7 @@ async def test_a_log_of_another_program_is_not_begun_in(tmp_path: Path, monkeypa
     # The check at startup does not cover data that arrives from a peer.
     monkeypatch.setattr("raftify_ffi._bridge.open_node.check_directory", lambda directory, kind: None)
     addr = free_addrs(1)[0]
-    async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path)) as other:
+    async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path, shutdown_snapshot_timeout=0)) as other:
         await other.propose(b"a=1")
     async with Raft.build(1, addr, Accounts(), quick_config(tmp_path)) as raft:
         reason = "belongs to another application, so Accounts cannot use the log"

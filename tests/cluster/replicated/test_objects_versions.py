@@ -130,7 +130,7 @@ async def test_a_replay_runs_each_command_in_the_version_of_its_time(tmp_path: P
 
 
 async def test_a_member_that_is_too_old_stores_and_votes_and_neither_serves_nor_leads(tmp_path: Path) -> None:
-    async with three(tmp_path, New) as nodes:
+    async with three(tmp_path, New, changed_code="report") as nodes:
         # A new cluster begins with the newest version.
         assert await nodes.rafts[1].call(New.touch) == 2
         old = await nodes.start(1, Old)
@@ -151,7 +151,7 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_neither_serves_nor_
 
 
 async def test_a_member_that_comes_back_with_the_old_program_goes_on_with_the_new_one(tmp_path: Path) -> None:
-    async with three(tmp_path, Old) as nodes:
+    async with three(tmp_path, Old, changed_code="report") as nodes:
         await nodes.rafts[1].call(Old.deposit, "ann", 5)
         await nodes.deploy(New)
         await nodes.rafts[3].close()
@@ -373,7 +373,8 @@ async def test_clients_of_either_program_go_on(tmp_path: Path) -> None:
 
 
 async def test_the_command_line_sets_and_shows_versions(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    addr, config = free_addrs(1)[0], quick_config(tmp_path)
+    # With "refuse", a snapshot would follow the activation at once.
+    addr, config = free_addrs(1)[0], quick_config(tmp_path, changed_code="report")
     async with Raft.build(1, addr, Old(), config) as raft:
         await raft.call(Old.deposit, "ann", 5)
     async with Raft.build(1, addr, New(), config) as raft:

@@ -98,21 +98,22 @@ def test_invalid_settings_are_rejected(setting: dict[str, Any]) -> None:
 async def test_accept_code_allows_one_pair_of_releases_in_both_directions(load: Load, node: Node) -> None:
     old = load(PROGRAM)
     new = load(PROGRAM, FEE)
-    await sell(node, old)
+    await sell(node, old, shutdown_snapshot_timeout=0)
     error = await refusal(node, new)
     assert "`Till.sell` has changed; write `@command(changed=2)`" in error
     assert await refusal(node, new) == error
 
-    assert await sell(node, new, changed_code="refuse", accept_code=hash_in(error)) == 21
+    await sell(node, old)
+    assert await sell(node, new, accept_code=hash_in(error), shutdown_snapshot_timeout=0) == 31
     await refusal(node, load(PROGRAM, REFACTORED), accept_code=hash_in(error))
-    assert await sell(node, old, changed_code="refuse") == 31
+    assert await sell(node, old) == 40
 
 
 async def test_a_reported_replay_says_how_to_accept_it_and_recognises_a_rollback(load: Load, node: Node) -> None:
     old = load(PROGRAM)
     await sell(node, old)
-    await sell(node, load(PROGRAM, REFACTORED), shutdown_snapshot_timeout=0)
-    async with node(old) as raft:
+    await sell(node, load(PROGRAM, REFACTORED), changed_code="report", shutdown_snapshot_timeout=0)
+    async with node(old, changed_code="report") as raft:
         error = await until(lambda: raft.status.error)
     assert "was rolled back" in error and "start the previous code" not in error
     assert await sell(node, old, accept_code=hash_in(error)) == 30
@@ -429,7 +430,7 @@ async def test_calls_of_on_alarm_are_never_replayed_without_its_decorator(load: 
 
     undecorated = load(PROGRAM, TIMED, SECOND)
     with pytest.raises(RaftError, match="defines that version differently"):
-        await sell(node, undecorated)
+        await sell(node, undecorated, changed_code="report")
     assert "`Till.on_alarm` has lost its decorator; keep `@command`" in await refusal(node, undecorated)
     changed = load(PROGRAM, TIMED, COMMAND_HANDLER, {"+= 1": "+= 2"})
     assert (await refusal(node, changed)).count("`Till.on_alarm` has changed") == 1
@@ -451,7 +452,8 @@ async def test_a_replay_knows_whether_a_new_parts_on_alarm_was_a_command(
     await sell(node, load(PROGRAM))
     second = load(PROGRAM, SECOND, part, {"#marker": "@command" if was_command else ""})
     third = load(PROGRAM, {"version=1": "version=3"}, part, {"#marker": "@command(changed=3)"})
-    async with node(second, shutdown_snapshot_timeout=0) as raft, RaftServiceClient.connect(raft.addr) as client:
+    keeps_log = {"changed_code": "report", "shutdown_snapshot_timeout": 0}  # "refuse" would take a snapshot
+    async with node(second, **keeps_log) as raft, RaftServiceClient.connect(raft.addr) as client:
         await raft.wait_for(ready=True)
         await raft.set_version(2)
         with nullcontext() if was_command else pytest.raises(Refused, match="has no command"):

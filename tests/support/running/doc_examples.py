@@ -93,7 +93,6 @@ class Workspace:
         # With these settings, the test does not depend on how long the machine's disk takes.
         settings = "Config(tick_interval=0.2, request_timeout=60"
         text = text.replace(" Config(log_dir", f" {settings}, log_dir")
-        text = text.replace("=Config(changed_code", f"={settings}, changed_code")
         return re.sub(r"\b(timeout=|within\()[12]\.0\b", r"\g<1>60.0", text)
 
     def environment(self) -> dict[str, str]:
