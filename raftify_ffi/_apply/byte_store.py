@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import dis
 import functools
 import inspect
 from collections.abc import Callable
+from types import FunctionType
 from typing import Any
 
 from .._errors import InvalidConfig
@@ -55,6 +57,8 @@ class ByteStore(Store, Digests, Quota):
                 ".snapshot must not be a generator function, because it would read the state while commands change "
                 "it; copy the state first, and return an iterator over the copy",
             )
+        #: False if `snapshot` or `restore` is only a placeholder, so that a snapshot would lose the state.
+        self.has_snapshots = _reads_a_variable(body) and _reads_its_argument(self._restore_chunks or self._restore)
         self.facts = StoreFacts(
             supported_versions=_versions_of(store),
             activates_versions=getattr(store, "activates_versions", False) is True,
@@ -196,6 +200,34 @@ def _function(method: Callable[..., Any]) -> Callable[..., Any]:
             return type(method).__call__
         else:
             return method
+
+
+def _reads_a_variable(function: Callable[..., Any]) -> bool:
+    """Returns False if a function can only return a constant. Code that is not Python may read anything."""
+    if not inspect.isfunction(function):
+        return True
+    return bool(function.__code__.co_names or _local_names_in(function))
+
+
+def _reads_its_argument(method: Callable[..., Any]) -> bool:
+    """Returns False if a method with one argument ignores it."""
+    function = _function(method)
+    if not inspect.isfunction(function):
+        return True
+
+    parameters = set(introspect.signature(function).parameters)
+    if inspect.ismethod(method):
+        parameters -= set(function.__code__.co_varnames[: min(1, function.__code__.co_argcount)])
+    return not parameters.isdisjoint(_local_names_in(function))
+
+
+def _local_names_in(function: FunctionType) -> set[str]:
+    """Returns the local and enclosing variables that a function's instructions use."""
+    names: set[str] = set()
+    for instruction in dis.get_instructions(function):
+        if instruction.opcode in dis.haslocal or instruction.opcode in dis.hasfree:
+            names.update(instruction.argval if isinstance(instruction.argval, tuple) else [instruction.argval])
+    return names
 
 
 def takes_applied(apply: Callable[..., Any]) -> bool:

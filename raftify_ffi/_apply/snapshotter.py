@@ -10,7 +10,7 @@ import asyncio
 import traceback
 from collections.abc import Callable
 
-from .._errors import Closed, RaftError
+from .._errors import Closed, RaftError, SnapshotFailed
 from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode
 from .._model.store_interface import Store
@@ -45,6 +45,8 @@ class Snapshotter:
         self._log = log
         self._set_notice = set_notice
         self._notice = PauseNotice(node)
+        #: Set for the final snapshot of a byte-level store. An empty one may come from a placeholder behind a wrapper.
+        self.rejects_empty_state = False
         #: The tasks that write a captured state.
         self._writing: set[asyncio.Task[None]] = set()
 
@@ -58,6 +60,8 @@ class Snapshotter:
             self._store.reached(request.at)
             with self._notice.during_pause():
                 chunks = snapshot_io.captured(await self._scheduler.call(self._store.snapshot))
+            if self.rejects_empty_state and chunks == b"":
+                raise SnapshotFailed("the store's snapshot is empty, so it may not hold the state")
         except BaseException as error:
             self._done(request, error)
             if isinstance(error, Exception) or is_of_the_store(error):

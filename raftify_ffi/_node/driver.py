@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NoReturn
 
-from .._apply.byte_store import inspect_store
+from .._apply.byte_store import ByteStore, inspect_store
 from .._calls.routes import Routes
 from .._capacity.plan import NodePlan
 from .._errors import InvalidArgument
@@ -18,6 +18,7 @@ from .._model.store_interface import Store
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
 from .._replicated.api.classes import Replicated
+from .byte_services import ByteServices
 from .node_caller import NodeCaller
 from .services import NodeAccess, StoreServices
 
@@ -70,6 +71,8 @@ class StoreDriver:
 
     def new_services(self, access: NodeAccess) -> StoreServices:
         """Returns the services for one run of the node."""
+        if isinstance(self.store, ByteStore):
+            return ByteServices(access, self.store)
         return StoreServices(access, self.store)
 
 

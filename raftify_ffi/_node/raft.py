@@ -275,8 +275,8 @@ class Raft(Generic[S]):
     async def close(self, *, timeout: Timeout = DEFAULT) -> None:
         """Stops the node and releases its directory. Pending calls raise `Closed`.
 
-        With a `Replicated` store, the node first takes a snapshot, so that the next start replays nothing. That takes
-        at most `Config.shutdown_snapshot_timeout`, or `timeout` if you pass a shorter one.
+        With a class or an in-memory store of bytes, the node first takes a snapshot, so that the next start replays
+        nothing. That takes at most `Config.shutdown_snapshot_timeout`, or `timeout` if you pass a shorter one.
 
         An SQL leader first waits for the open transaction, for at most `Config.drain_timeout`. The default `timeout` is
         `request_timeout` plus that time.
@@ -424,6 +424,8 @@ class Raft(Generic[S]):
             node.native.change_setting(name, value)
         node.set_request_timeout(config.request_timeout)
         self._caller.config = config
+        assert self._lifecycle is not None
+        self._lifecycle.host.services.reconfigure(config)
 
     def __repr__(self) -> str:
         return f"<Raft node {self._node_id} at {self.addr}, {self.status.role}>"

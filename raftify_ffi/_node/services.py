@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from .._apply.applier import Applier
-from .._apply.byte_store import ByteStore
-from .._apply.reused_stores import reset_if_reused
-from .._apply.store_code import store_code_id
 from .._errors import RaftError
 from .._ffi.node import NativeNode
 from .._ffi.node_status import NativeStatus
 from .._model.config import Config
-from .._model.reentrancy import as_store
 from .._model.store_interface import Store
 from .leadership import Member
 from .node_caller import NodeCaller
@@ -35,9 +30,10 @@ class NodeAccess(NamedTuple):
 
 
 class StoreServices:
-    """The services of one run of a node, in the order of their use. This class serves byte-level stores and SQL.
+    """The services of one run of a node, in the order of their use. This class serves SQL.
 
-    `classes/class_services.py` has those for a `Replicated` class. Used on the home loop.
+    `byte_services.py` has those for a byte-level store, and `classes/class_services.py` those for a `Replicated` class.
+    Used on the home loop.
     """
 
     #: Whether a graceful stop has the phase `FINAL_SNAPSHOT`, in which it calls `before_stop`.
@@ -56,8 +52,6 @@ class StoreServices:
 
         `check_free` raises `DirectoryInUse` if another node holds the directory.
         """
-        if isinstance(self.store, ByteStore):
-            return {"store_code_id": store_code_id(self.store.original)}
         return {}
 
     def attach(self, native: NativeNode, status: NativeStatus) -> None:
@@ -65,10 +59,6 @@ class StoreServices:
 
     async def before_serving(self, applier: Applier) -> None:
         """Called on the applier's task, before the store's first request."""
-        node = self._node
-        if isinstance(self.store, ByteStore) and not self.store.is_durable and node.directory is not None:
-            reset = partial(reset_if_reused, self.store, Path(node.directory), node.ended, node.log)
-            await applier.scheduler.wait_for(as_store(reset))
 
     def spawn_tasks(self, raft: Member, caller: NodeCaller) -> list[asyncio.Task[None]]:
         """Called when the node has started. The tasks must end when it stops."""
@@ -78,6 +68,9 @@ class StoreServices:
 
     async def wait_for_state(self) -> None:
         """Returns once the store has its initial state."""
+
+    def reconfigure(self, config: Config) -> None:
+        """Called on any thread with the node's new settings."""
 
     def note_restore(self, index: int) -> None:
         """Called when the engine asks for the restore of a snapshot."""

@@ -11,7 +11,7 @@ from .._util.latch import Latch
 class Phase(enum.IntEnum):
     #: This includes startup.
     RUNNING = enum.auto()
-    #: The node rejects proposals, and takes a snapshot. Only the graceful stop of a `Replicated` class has this phase.
+    #: The node rejects proposals, and takes a snapshot. Only a graceful stop has this phase, and not with every store.
     FINAL_SNAPSHOT = enum.auto()
     #: The engine was asked to stop. An open transaction may still finish.
     CLOSING_ENGINE = enum.auto()

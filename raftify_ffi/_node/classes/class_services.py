@@ -12,12 +12,13 @@ from ..._ffi.node import NativeNode
 from ..._ffi.node_status import NativeStatus
 from ..._replicated.api.classes import RUNNING
 from ..._replicated.api.nodes import Machine
+from ..final_snapshot import take_final_snapshot
 from ..leadership import Member
 from ..node_caller import NodeCaller
 from ..services import NodeAccess, StoreServices
+from ..stop_state import Phase
 from .class_host import ClassHost
 from .development_advice import add_development_advice, with_development_advice
-from .final_snapshot import take_final_snapshot
 from .leader_contact import LeaderContact
 from .maintenance import run_maintenance
 from .release_checks import ReleaseChecks
@@ -107,7 +108,21 @@ class ClassServices(StoreServices):
     # ---- stopping ----------------------------------------------------------------------------------------------------
 
     async def before_stop(self, timeout: float) -> None:
-        self._snapshot_covers_log = await take_final_snapshot(self._node, self._machine, self._checks, timeout)
+        node, checks = self._node, self._checks
+        self._snapshot_covers_log = await take_final_snapshot(
+            node,
+            timeout,
+            is_vetoed=lambda: checks is not None and not checks.allows_final_snapshot,
+            has_state=lambda: self._machine.has_begun,
+        )
+
+        is_graceful = node.stop.phase is Phase.FINAL_SNAPSHOT
+        if is_graceful and checks is not None and checks.replay.has_rewritten_history:
+            node.log.warning(
+                "stopping without a final snapshot, so that the previous code and environment can still rebuild the "
+                "acknowledged state. The next start replays the log; resolve the reported error before you change a "
+                "command"
+            )
 
     def explain(self, error: RaftError, fault: BaseException | None) -> RaftError:
         if isinstance(fault, WrongDirectory) and not self._machine.has_begun:

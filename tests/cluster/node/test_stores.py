@@ -138,7 +138,7 @@ async def test_a_durable_store_gets_only_what_it_has_not(tmp_path: Path) -> None
 
 async def test_a_durable_store_is_restored_only_when_the_log_begins_after_its_index(tmp_path: Path) -> None:
     addr = free_addrs(1)[0]
-    config = quick_config(tmp_path, trailing_entries=1)
+    config = quick_config(tmp_path, trailing_entries=1, shutdown_snapshot_timeout=0)
     async with Raft.build(1, addr, KeyValue(), config) as raft:
         await raft.propose_many([b"a=1", b"b=1"])
         behind = raft.status.applied_index

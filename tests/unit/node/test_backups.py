@@ -57,7 +57,7 @@ def test_a_wrong_restore_is_explained_and_leaves_nothing(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("what", ["log", "snapshots"])
 async def test_damage_in_a_directory_is_found_and_named(tmp_path: Path, what: str, log_engine: str) -> None:
-    async with one_node(tmp_path, Pairs(), log_engine=log_engine) as raft:
+    async with one_node(tmp_path, Pairs(), log_engine=log_engine, shutdown_snapshot_timeout=0) as raft:
         await raft.propose(pair("a", "b" * 5000))
         await raft.snapshot()
         await raft.propose(pair("c", "d" * 5000))

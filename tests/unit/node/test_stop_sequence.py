@@ -101,7 +101,7 @@ async def test_a_node_closes_although_its_final_snapshot_raises(tmp_path, monkey
     async def no_memory(*_):
         raise MemoryError
 
-    monkeypatch.setattr("raftify_ffi._node.classes.final_snapshot._attempt", no_memory)
+    monkeypatch.setattr("raftify_ffi._node.final_snapshot._attempt", no_memory)
     async with build(tmp_path) as raft:
         await raft.call(Counter.add)
     await raft.wait()

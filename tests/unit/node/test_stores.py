@@ -176,7 +176,7 @@ async def test_wherever_a_command_is_applied_its_context_and_task_are_the_same(t
         await raft.propose(b"a=4")
         assert [await raft.propose(b"later") for _ in range(2)] == [b"later"] * 2
         await raft.propose(b"a=5")
-    assert store.contexts == list(range(3008))  # the node also takes a snapshot when it starts
+    assert store.contexts == list(range(3009))  # the node also takes a snapshot when it starts and stops
     assert len(store.tasks) == 1 and None not in store.tasks
 
 

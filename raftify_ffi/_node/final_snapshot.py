@@ -3,38 +3,23 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 
-from ..._errors import Closed, FormatTooNew, RaftError
-from ..._ffi.logs import NodeLog
-from ..._ffi.node import NativeNode, NodeRequest
-from ..._model.status import Role
-from ..._replicated.api.nodes import Machine
-from ..running import RunningNode
-from ..stop_state import Phase
-from .release_checks import ReleaseChecks
+from .._errors import Closed, FormatTooNew, RaftError
+from .._ffi.logs import NodeLog
+from .._ffi.node import NativeNode, NodeRequest
+from .._model.status import Role
+from .running import RunningNode
+from .stop_state import Phase
 
 
-async def take_final_snapshot(node: RunningNode, machine: Machine, checks: ReleaseChecks | None, limit: float) -> bool:
+async def take_final_snapshot(
+    node: RunningNode, limit: float, *, is_vetoed: Callable[[], bool], has_state: Callable[[], bool]
+) -> bool:
     """Stops storing commands, applies those in the log, and takes a snapshot, all within `limit` seconds.
 
     Returns whether a snapshot now covers every command in the log.
     """
-    covers_log = await _snapshot_whole_log(node, machine, checks, limit)
-
-    is_graceful = node.stop.phase is Phase.FINAL_SNAPSHOT
-    if is_graceful and checks is not None and checks.replay.has_rewritten_history:
-        node.log.warning(
-            "stopping without a final snapshot, so that the previous code and environment can still rebuild the "
-            "acknowledged state. The next start replays the log; resolve the reported error before you change a "
-            "command"
-        )
-    return covers_log
-
-
-async def _snapshot_whole_log(node: RunningNode, machine: Machine, checks: ReleaseChecks | None, limit: float) -> bool:
-    def is_vetoed() -> bool:
-        return checks is not None and not checks.allows_final_snapshot
-
     applier = node.applier
     assert applier is not None
     if applier.has_ended or node.status().role in (Role.REMOVED, Role.STOPPED):
@@ -50,7 +35,7 @@ async def _snapshot_whole_log(node: RunningNode, machine: Machine, checks: Relea
         return False
 
     # Even a snapshot that lacks the last commands shortens the next start.
-    if machine.has_begun and applier.applied_index > node.status().snapshot_index:
+    if has_state() and applier.applied_index > node.status().snapshot_index:
         snapshot_failure = await _attempt(node, NativeNode.snapshot, deadline)
         failure = failure or snapshot_failure
 
