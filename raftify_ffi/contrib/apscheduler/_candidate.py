@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -20,8 +21,10 @@ class Candidate:
     or the cluster's state is replaced."""
 
     def __init__(
-        self, url: str, name: str, ttl: float | str, key: str, wake: Callable[[], None], logger: logging.Logger
+        self, url: str, name: str, ttl: float, key: str, wake: Callable[[], None], logger: logging.Logger
     ) -> None:
+        self._joined_at, self._ttl = time.time(), ttl
+        self._has_predecessor = False
         # The connection is its own, because closing it is what interrupts the wait for the election.
         self._shared = kit.connect_blocking(url, allow_in_event_loop=True)
         self._election = self._shared.with_headroom().election(name, ttl=ttl)
@@ -36,6 +39,11 @@ class Candidate:
         """Checks the lease against the clock, so it is correct even directly after the process was suspended."""
         term = self._term
         return term is not None and not term[0].lost
+
+    @property
+    def responsible_since(self) -> float:
+        """The time from which no run may be lost. A leader that this candidate found may have been dead for its `ttl`."""
+        return self._joined_at - self._ttl if self._has_predecessor else self._joined_at
 
     def stop(self) -> None:
         self._stopped.set()
@@ -55,6 +63,9 @@ class Candidate:
                     self._stopped.wait(RETRY_DELAY_S)
 
     def _lead(self) -> None:
+        if self._election.leader() is not None:
+            self._has_predecessor = True
+
         with self._shared.dict(self._name)._signals(self._key) as changes:
             held = self._election.acquire(on_lost=changes.close)
             self._term = held, changes

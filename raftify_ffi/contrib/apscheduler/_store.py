@@ -1,6 +1,7 @@
 """The job store. It keeps three kinds of keys in one dict, and changes them together in transactions:
 
-- `job/ID` has the pickled job, and the name of its `due/` key.
+- `job/ID` has the pickled job, and the name of its `due/` key. It may also say when a caller set the next run time
+  (`scheduled_at`), and that the grace time is the job's own (`has_own_grace_time`).
 - `due/TIME/ID` exists for each job that is not paused. These keys sort by the next run time.
 - `changed` gets a new value whenever a job is added or modified, which wakes the leader.
 
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import pickle
 import threading
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -29,8 +31,10 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.schedulers.base import STATE_RUNNING, STATE_STOPPED
 
 from ... import RaftError, kit
+from ..._ffi.durations import to_seconds
 from .._outages import connection_errors
 from ._candidate import RETRY_DELAY_S, Candidate
+from ._misfires import DEFAULT_GRACE_TIME, grace_time, mark_default, would_skip
 
 _JOB: Final = "job/"
 _DUE: Final = "due/"
@@ -45,6 +49,10 @@ def _due_key(job: Job) -> str | None:
     if job.next_run_time is None:
         return None
     return f"{_DUE}{job.next_run_time.astimezone(timezone.utc).isoformat(timespec='microseconds')}/{job.id}"
+
+
+def _due_time(key: str) -> datetime:
+    return datetime.fromisoformat(key.split("/", 2)[1])
 
 
 @dataclass
@@ -90,10 +98,11 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         pickle_protocol: int = pickle.HIGHEST_PROTOCOL,
     ) -> None:
         super().__init__()
-        self._url, self._name, self._ttl = url, name, ttl
+        self._url, self._name = url, name
         self.pickle_protocol = int(pickle_protocol)
         self._connect()
         self._shared.election(name, ttl=ttl)  # validates the arguments
+        self._ttl = to_seconds(ttl)
         #: Held while a job is submitted and recorded, so that the scheduler does not resign in between.
         self._lock = threading.RLock()
         self._candidate: Candidate | None = None
@@ -128,6 +137,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         self._dict.size()  # raises if the URL does not lead to a cluster that serves the kit
         super().start(scheduler, alias)
         if scheduler is not None:
+            mark_default(scheduler._job_defaults)
             scheduler.add_listener(self._resign_if_idle, EVENT_SCHEDULER_PAUSED | EVENT_JOBSTORE_REMOVED)
 
     def shutdown(self) -> None:
@@ -179,8 +189,8 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         if self._is_standby:
             return []
         due: dict[str, tuple[str, int]] = {}
-        for time, job_id, key, version in self._schedule():
-            if time > now:
+        for run_time, job_id, key, version in self._schedule():
+            if run_time > now:
                 break
             due[_JOB + job_id] = key, version
         runs = [
@@ -195,6 +205,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
             with self._lock:
                 if self._unrecorded is not None or self._scheduler.state != STATE_RUNNING or not self.is_leader:
                     return
+                self._excuse_delay(run)
                 self._submitting = run
                 try:
                     yield run.job
@@ -205,6 +216,14 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
                     raise
                 finally:
                     self._submitting = None
+
+    def _excuse_delay(self, run: _Run) -> None:
+        """Extends the default grace time of the executor's copy of a job. The stored job keeps its own."""
+        if run.job.misfire_grace_time is not DEFAULT_GRACE_TIME or self._candidate is None:
+            return
+        # A time that was long past when the caller set it is a misfire. The call itself may have waited for a failover.
+        owed_since = max(self._candidate.responsible_since, run.stored.get("scheduled_at", 0) - self._ttl)
+        run.job.misfire_grace_time = grace_time(run.job, owed_since=owed_since, now=time.time())
 
     def _submitted(self, run: _Run) -> None:
         """Records a run. This is idempotent, because a listener may remove the job before the scheduler updates it."""
@@ -238,7 +257,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
     def get_next_run_time(self) -> datetime | None:
         if self._unrecorded is None:
             try:
-                return None if self._is_standby else next((time for time, *_ in self._schedule()), None)
+                return None if self._is_standby else next((run_time for run_time, *_ in self._schedule()), None)
             except RaftError as error:
                 if self._scheduler is None:
                     raise
@@ -252,8 +271,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
             page = self._dict.scan(_DUE, after=after, limit=_PAGE_KEYS)
             for after, _, version in page:
                 if version not in self._unloadable:
-                    _, time, job_id = after.split("/", 2)
-                    yield datetime.fromisoformat(time), job_id, after, version
+                    yield _due_time(after), after.split("/", 2)[2], after, version
             if len(page) < _PAGE_KEYS:
                 return
 
@@ -273,10 +291,12 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
 
     @connection_errors()
     def add_job(self, job: Job) -> None:
+        now = datetime.now(timezone.utc)
+
         def add(jobs: kit.BlockingTransaction[Any]) -> None:
             if jobs.get(_JOB + job.id) is not None:
                 raise ConflictingIdError(job.id)
-            self._replace(jobs, job.id, None, job)
+            self._replace(jobs, job.id, None, job, now.timestamp())
             jobs.set(_CHANGED, uuid.uuid4().hex)
 
         self._dict.transaction(add)
@@ -286,14 +306,26 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         if (run := self._submitting) is not None and run.job is job:
             return self._submitted(run)
         # The leader may have run the job since it was looked up. Writing the old time back would repeat that run.
-        keeps_time = self._looked_up[0] is job and self._looked_up[1] == _due_key(job)
+        is_replacement = self._looked_up[0] is not job
+        keeps_time = not is_replacement and self._looked_up[1] == _due_key(job)
+        now, next_run_time = datetime.now(timezone.utc), job.next_run_time
 
         def update(jobs: kit.BlockingTransaction[Any]) -> None:
             if (stored := jobs.get(_JOB + job.id)) is None:
                 raise JobLookupError(job.id)
+
+            job.next_run_time = next_run_time  # an earlier attempt may have changed it
             if keeps_time and stored["due"] != _due_key(job):
                 job.next_run_time = self._load(stored).next_run_time
-            self._replace(jobs, job.id, stored, job)
+            elif is_replacement and stored["due"] is not None:
+                # A host that restarts during a takeover adds its jobs again.
+                due = _due_time(stored["due"])
+                if would_skip(job, due, now=now, takeover=self._ttl):
+                    job.next_run_time = due.astimezone(next_run_time.tzinfo)
+
+            is_rescheduled = stored["due"] != _due_key(job)
+            scheduled_at = now.timestamp() if is_rescheduled else stored.get("scheduled_at")
+            self._replace(jobs, job.id, stored, job, scheduled_at)
             jobs.set(_CHANGED, uuid.uuid4().hex)
 
         self._dict.transaction(update)
@@ -316,14 +348,28 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
             self._replace(jobs, job_id, stored, None)
         return stored is not None
 
-    def _replace(self, jobs: kit.BlockingTransaction[Any], job_id: str, old: Stored | None, new: Job | None) -> None:
+    def _replace(
+        self,
+        jobs: kit.BlockingTransaction[Any],
+        job_id: str,
+        old: Stored | None,
+        new: Job | None,
+        scheduled_at: float | None = None,
+    ) -> None:
         if old is not None and old["due"] is not None:
             jobs.delete(old["due"])
         if new is None:
             jobs.delete(f"{_JOB}{job_id}")
             return
+
         due = _due_key(new)
-        jobs.set(_JOB + job_id, {"due": due, "state": pickle.dumps(new.__getstate__(), self.pickle_protocol)})
+        stored: Stored = {"due": due, "state": pickle.dumps(new.__getstate__(), self.pickle_protocol)}
+        if scheduled_at is not None:
+            stored["scheduled_at"] = scheduled_at
+        if new.misfire_grace_time is not DEFAULT_GRACE_TIME:
+            stored["has_own_grace_time"] = True
+
+        jobs.set(_JOB + job_id, stored)
         if due is not None:
             jobs.set(due, None)
 
@@ -331,6 +377,8 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         job = Job.__new__(Job)
         job.__setstate__(pickle.loads(stored["state"]))
         job._scheduler, job._jobstore_alias = self._scheduler, self._alias
+        if job.misfire_grace_time == DEFAULT_GRACE_TIME and not stored.get("has_own_grace_time"):
+            job.misfire_grace_time = DEFAULT_GRACE_TIME
         return job
 
     def _try_to_load(self, key: str, stored: Stored, version: int) -> Job | None:
