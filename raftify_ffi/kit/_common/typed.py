@@ -1,22 +1,26 @@
 """Typed values, as in `shared.dict("users", User)`.
 
 A typed value is converted to JSON-like data first, and stored like any other value. So the CLI and untyped handles can
-read it, and a type can gain optional fields while older values remain.
+read it, and a type can gain optional fields while older values remain. A writer keeps the fields that its type does
+not declare (`unknown_fields.py`).
 """
 
 from __future__ import annotations
 
 import functools
 import reprlib
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
+import msgspec.inspect
 
-from ..._errors import InvalidArgument
+from ..._errors import InvalidArgument, Refused
 from ..._replicated.api.classes import field_names, identical, loss
 from .errors import WrongType
+from .origins import Origin, Origins
+from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_unknown_fields
 from .values import value_of, written
 
 if TYPE_CHECKING:
@@ -42,17 +46,26 @@ _CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionErro
 
 
 class ValueCodec(Generic[V]):
-    """Encodes and decodes values without a declared type. `where` names the value in errors."""
+    """Encodes and decodes values without a declared type. `where` names the value in errors, and `place`
+    identifies its dict and key."""
+
+    #: Whether a stored value can have fields that the type does not declare.
+    has_records = False
 
     def check_integers(self, where: str) -> None:
         """Raises `InvalidArgument` unless every integer is a valid value. The cluster does not know the type, so it
         cannot check a value that it computes."""
 
-    def encode(self, where: str, value: V) -> bytes:
-        """Raises `InvalidArgument` for a value that would not be read back as it is."""
+    def encode(self, where: str, value: V, place: Hashable = None) -> bytes:
+        """Raises `InvalidArgument` for a value that would not be read back as it is. A value that was read from
+        another place keeps its unknown fields, as in `merge`."""
         return written(where, value)
 
-    def decode(self, where: str, data: bytes) -> V:
+    def merge(self, where: str, stored: bytes, data: bytes) -> bytes:
+        """Returns `data` with the fields of `stored` that the type does not declare, or raises `Refused`."""
+        return data
+
+    def decode(self, where: str, data: bytes, place: Hashable = None) -> V:
         """Raises `WrongType` if the stored value does not have the declared type."""
         return value_of(data)  # type: ignore[no-any-return]
 
@@ -62,6 +75,9 @@ class _TypedCodec(ValueCodec[V]):
         msgspec.json.schema(annotation)  # unlike a decoder, this rejects classes that msgspec cannot convert
         self._annotation = annotation
         self._name = _name_of(annotation)
+        self._type = msgspec.inspect.type_info(annotation)
+        self._origins = Origins()
+        self.has_records = has_records(self._type)
 
     def check_integers(self, where: str) -> None:
         try:
@@ -73,11 +89,11 @@ class _TypedCodec(ValueCodec[V]):
                 f"{where}: not every integer is a valid {self._name}; use a transaction, or a dict of type int"
             ) from None
 
-    def encode(self, where: str, value: V) -> bytes:
+    def encode(self, where: str, value: V, place: Hashable = None) -> bytes:
         try:
             plain = msgspec.to_builtins(value, builtin_types=_BINARY_TYPES, str_keys=True)
             data = written(where, bytes(plain) if type(plain) is bytearray else plain)
-            decoded = self._convert(data)
+            decoded = self._convert(value_of(data))
             if not identical(value, decoded):
                 _check_classes(value, decoded)
                 if lost := loss(value, decoded):
@@ -86,19 +102,42 @@ class _TypedCodec(ValueCodec[V]):
             raise
         except _CONVERSION_ERRORS as error:
             raise InvalidArgument(f"{where}: {reprlib.repr(value)} is not a valid {self._name}: {error}") from None
-        return data
 
-    def decode(self, where: str, data: bytes) -> V:
+        origin = self._origins.of(value)
+        if origin is None or (place is not None and place == origin.place):
+            return data
+        return self.merge(where, origin.data, data)
+
+    def merge(self, where: str, stored: bytes, data: bytes) -> bytes:
+        plain = value_of(stored)
+        if not has_unknown_fields(self._type, plain):
+            return data
         try:
-            return self._convert(data)
+            return msgspec.msgpack.encode(with_unknown_fields(self._type, plain, value_of(data)))
+        except FieldWouldBeLost as error:
+            raise Refused(
+                f"{where}: this write could lose {error}; add that field to the type, or remove it from the stored "
+                "value with a handle that has no type",
+                code="unknown_field",
+                committed=False,
+            ) from None
+
+    def decode(self, where: str, data: bytes, place: Hashable = None) -> V:
+        plain = value_of(data)
+        try:
+            value = self._convert(plain)
         except _CONVERSION_ERRORS as error:
             raise WrongType(
                 f"{where}: the stored value is not a valid {self._name}: {error}; read it with a handle that has no "
                 "type, then correct or delete it"
             ) from None
 
-    def _convert(self, data: bytes) -> V:
-        value: V = msgspec.convert(value_of(data), self._annotation, builtin_types=_BINARY_TYPES, str_keys=True)
+        if self.has_records and has_unknown_fields(self._type, plain):
+            self._origins.add(Origin(value, data, place))
+        return value
+
+    def _convert(self, plain: Any) -> V:
+        value: V = msgspec.convert(plain, self._annotation, builtin_types=_BINARY_TYPES, str_keys=True)
         return value
 
 

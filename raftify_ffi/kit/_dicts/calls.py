@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Coroutine
+from itertools import repeat
 from typing import Any, Final, Generic, NamedTuple
 
 from ..._calls.batcher import RETRY_ALONE, ByName
@@ -22,6 +23,9 @@ from .state import REJECTED, Dicts
 _MAX_KEYS_PER_QUERY: Final = 1000
 #: How often a delete in library format 1 tries to learn whether a contended key existed.
 _DELETE_ATTEMPTS: Final = 5
+#: How often a record is merged into the stored one with compare-and-swap. After that the last writer wins, because a
+#: write without `if_version` must not fail or starve on a contended key.
+_SWAP_ATTEMPTS: Final = 3
 
 
 class Write(NamedTuple):
@@ -31,17 +35,25 @@ class Write(NamedTuple):
     ttls: dict[str, float]
 
 
+class Swap(NamedTuple):
+    """A write that needs each of its keys to have a certain version."""
+
+    write: Write
+    versions: dict[str, int]
+
+
 #: The name of a dict and the deadline of a call. Calls are batched only if both match.
 At = tuple[str, Timeout]
 
 
 class DictCalls:
-    """Sends reads and unconditional writes."""
+    """Sends reads, and the writes that can share a command."""
 
     def __init__(self, part: PartProxy) -> None:
         self.part = part
         self._reads = ByName(self.find, None)
         self._writes = ByName(self._write, part.caller.abandoned)
+        self._swaps = ByName(self._swap, part.caller.abandoned, beside=self._writes)
 
     def read(self, at: At, key: str) -> Awaitable[Item | None]:
         return self._reads.of(at).ask(key)
@@ -50,6 +62,11 @@ class DictCalls:
         """Returns the new version of the keys, or 0 if the write only deletes one key that does not exist."""
         size = sum(map(len, filter(None, write.values.values())))
         return self._writes.of(at).ask(write, size, write.values.keys())
+
+    def swap(self, at: At, swap: Swap) -> Coroutine[Any, Any, int]:
+        """Returns the new version of the keys, or raises `Refused` if one has changed."""
+        size = sum(map(len, filter(None, swap.write.values.values())))
+        return self._swaps.of(at).ask(swap, size, swap.versions.keys())
 
     async def find(self, at: At, keys: list[str]) -> list[Item | None]:
         name, part = at[0], self.part.within(at[1])
@@ -72,6 +89,13 @@ class DictCalls:
         # A cluster in library format 1 rejects this command. The writes are then sent one by one.
         versions = await part.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)
         return [RETRY_ALONE if version == REJECTED else version for version in versions]
+
+    async def _swap(self, at: At, swaps: list[Swap]) -> list[int]:
+        """One conflict rejects the whole command. The batcher then sends the swaps one by one."""
+        values = {key: data for swap in swaps for key, data in swap.write.values.items()}
+        versions = {key: version for swap in swaps for key, version in swap.versions.items()}
+        ttls = {key: ttl for swap in swaps for key, ttl in swap.write.ttls.items()}
+        return [await self.part.within(at[1]).call(Dicts.write, at[0], values, versions, ttls)] * len(swaps)
 
 
 async def _delete(part: PartProxy, name: str, key: str) -> int:
@@ -101,18 +125,23 @@ class StoredDict(Generic[V]):
         self.codec = codec
 
     def encode(self, key: str, value: V) -> bytes:
-        return self.codec.encode(repr(text_of("dict key", key)), value)
+        return self.codec.encode(repr(text_of("dict key", key)), value, (self._name, key))
+
+    def merge(self, key: str, item: Item | None, data: bytes) -> bytes:
+        """Returns `data` with the fields of the stored item that the type does not declare."""
+        return data if item is None else self.codec.merge(describe_key(self._name, key), item.data, data)
 
     def decode(self, key: str, data: bytes) -> V:
         try:
-            return self.codec.decode(key, data)
+            return self.codec.decode(key, data, (self._name, key))
         except WrongType:
             pass  # describing a key takes longer than decoding its value, so only errors do that
         return self.codec.decode(describe_key(self._name, key), data)
 
     def decoded(self, data: dict[str, bytes]) -> dict[str, V]:
+        places = zip(repeat(self._name), data)
         try:
-            return dict(zip(data, map(self.codec.decode, data, data.values())))
+            return dict(zip(data, map(self.codec.decode, data, data.values(), places)))
         except WrongType:
             return {key: self.decode(key, one) for key, one in data.items()}
 
@@ -126,7 +155,71 @@ class StoredDict(Generic[V]):
         self, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, float]
     ) -> Awaitable[int]:
         """Writes the values if the keys in `versions` still have them. Only unconditional writes are batched."""
-        if (count := max(len(values), len(versions))) > MAX_COMMAND_ITEMS:
+        self._check_count(max(len(values), len(versions)))
+        if versions:
+            return self.part.call(Dicts.write, self._name, values, versions, ttls)
+        return self._calls.write((self._name, self._limit), Write(values, ttls))
+
+    def store(self, values: dict[str, bytes], ttls: dict[str, float]) -> Awaitable[int]:
+        """Sets keys, and keeps the stored fields that the type does not declare. Returns the new version."""
+        if self.codec.has_records and values:
+            return self._store_records(values, ttls)
+        return self.write(dict(values), {}, ttls)
+
+    async def store_if_unchanged(self, key: str, data: bytes, version: int, ttls: dict[str, float]) -> int:
+        """Like `store`, if the key has this version."""
+        if self.codec.has_records and version:
+            item = await self.read(key)
+            try:
+                data = self.merge(key, item, data)
+            except Refused:
+                await self.write({}, {key: version}, {})  # the caller expects to hear of a conflict first
+                raise
+        return await self.write({key: data}, {key: version}, ttls)
+
+    async def replace(self, key: str, data: bytes, ttl: float | None) -> bool:
+        """Like `store`, if the key exists. Returns whether it does."""
+        if not self.codec.has_records:
+            return await self.part.call(Dicts.replace_key, self._name, key, data, ttl)
+
+        for _ in range(_SWAP_ATTEMPTS):
+            item = await self.read(key)
+            if item is None:
+                return False
+            if await self._try_swap({key: data}, {key: item}, {} if ttl is None else {key: ttl}):
+                return True
+        merged = self.merge(key, await self.read(key), data)
+        return await self.part.call(Dicts.replace_key, self._name, key, merged, ttl)
+
+    async def _store_records(self, values: dict[str, bytes], ttls: dict[str, float]) -> int:
+        self._check_count(len(values))
+        for _ in range(_SWAP_ATTEMPTS):
+            if version := await self._try_swap(values, await self._read_all(list(values)), ttls):
+                return version
+        return await self.write(self._merge_all(values, await self._read_all(list(values))), {}, ttls)
+
+    async def _try_swap(
+        self, values: dict[str, bytes], items: dict[str, Item | None], ttls: dict[str, float]
+    ) -> int | None:
+        """Merges the values into the items. Returns the new version, or None if one of the items has changed."""
+        versions = {key: 0 if item is None else item.version for key, item in items.items()}
+        swap = Swap(Write(self._merge_all(values, items), ttls), versions)
+        try:
+            return await self._calls.swap((self._name, self._limit), swap)
+        except Refused as refused:
+            if refused.code != "changed":
+                raise
+            return None
+
+    async def _read_all(self, keys: list[str]) -> dict[str, Item | None]:
+        items = [await self.read(keys[0])] if len(keys) == 1 else await self.find(keys)
+        return dict(zip(keys, items))
+
+    def _merge_all(self, values: dict[str, bytes], items: dict[str, Item | None]) -> dict[str, bytes | None]:
+        return {key: self.merge(key, items[key], data) for key, data in values.items()}
+
+    def _check_count(self, count: int) -> None:
+        if count > MAX_COMMAND_ITEMS:
             raise Refused(
                 f"one write to the dict {self._name[:100]!r} has {count:,} keys, but the limit is {MAX_COMMAND_ITEMS:,}; "
                 "split it into several calls",
@@ -134,9 +227,6 @@ class StoredDict(Generic[V]):
                 data={"limit": MAX_COMMAND_ITEMS},
                 committed=False,
             )
-        if versions:
-            return self.part.call(Dicts.write, self._name, values, versions, ttls)
-        return self._calls.write((self._name, self._limit), Write(values, ttls))
 
     def feed(self, prefix: str, since: int | None, *, retries: bool = True) -> Feed:
         return Feed(self.part, self._name, prefix, since, self._limit, retries=retries)

@@ -114,16 +114,19 @@ class Dict(Generic[V]):
                 exist.
 
         Raises:
-            Refused: The key's version differs from `if_version`. The error's `code` is `changed`.
+            Refused: The key's version differs from `if_version`. The error's `code` is `changed`. It is
+                `unknown_field` if the write could lose a stored field that the dict's type does not declare.
         """
         data = self._stored.encode(key, value)
         ttls = {} if ttl is None else {key: time_of("ttl", ttl)}
-        return await self._stored.write({key: data}, {} if if_version is None else {key: if_version}, ttls)
+        if if_version is None:
+            return await self._stored.store({key: data}, ttls)
+        return await self._stored.store_if_unchanged(key, data, if_version, ttls)
 
     async def replace(self, key: str, value: V, *, ttl: Duration | None = None) -> bool:
         """Sets a key only if it exists, and returns whether it does. `ttl` works as in `set`."""
         data, seconds = self._stored.encode(key, value), None if ttl is None else time_of("ttl", ttl)
-        return await self._stored.part.call(Dicts.replace_key, self.name, key, data, seconds)
+        return await self._stored.replace(key, data, seconds)
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed. `if_version` works as in `set`."""
@@ -135,9 +138,9 @@ class Dict(Generic[V]):
 
     async def update(self, values: Mapping[str, V], *, ttl: Duration | None = None) -> int:
         """Sets several keys atomically, and returns their new version."""
-        data: dict[str, bytes | None] = {key: self._stored.encode(key, value) for key, value in values.items()}
+        data = {key: self._stored.encode(key, value) for key, value in values.items()}
         ttls = {} if ttl is None or not data else dict.fromkeys(data, time_of("ttl", ttl))
-        return await self._stored.write(data, {}, ttls)
+        return await self._stored.store(data, ttls)
 
     async def increment(self, key: str, amount: int = 1, *, ttl: Duration | None = None, create: bool = True) -> int:
         """Adds to an integer atomically, and returns the sum.
@@ -340,6 +343,8 @@ class Transaction(Generic[V]):
         self._versions: dict[str, int] = {}
         self._values: dict[str, bytes | None] = {}
         self._ttls: dict[str, float] = {}
+        #: These keys inherit no unknown fields if they are set again.
+        self._deleted: set[str] = set()
 
     @overload
     async def get(self: Transaction[NoReturn], key: str, default: Any = None) -> Any: ...
@@ -370,6 +375,18 @@ class Transaction(Generic[V]):
     def delete(self, key: str) -> None:
         """Deletes a key when the transaction commits."""
         self._values[key] = None
+        self._deleted.add(key)
+
+    async def _keep_unknown_fields(self) -> None:
+        """Merges the records into the stored ones, which must not change until the commit."""
+        values = {key: data for key, data in self._values.items() if data is not None and key not in self._deleted}
+        unread = [key for key in values if key not in self._reads]
+        self._reads.update(zip(unread, await self._of.find(unread)))
+
+        for key, data in values.items():
+            item = self._reads[key]
+            self._versions[key] = 0 if item is None else item.version
+            self._values[key] = self._of.merge(key, item, data)
 
     async def _ends(self, tries: int, *, has_failed: bool) -> bool:
         """Commits the transaction. Returns False if it must be retried because another client changed a key that it
@@ -377,6 +394,8 @@ class Transaction(Generic[V]):
         inconsistent view of the keys."""
         if has_failed:
             self._values, self._ttls = {}, {}
+        if self._of.codec.has_records:
+            await self._keep_unknown_fields()
         if self._versions or self._values:
             try:
                 await self._of.write(self._values, self._versions, self._ttls)

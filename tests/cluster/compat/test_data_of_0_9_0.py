@@ -337,7 +337,7 @@ async def check_planner(release, logs, peers):
         with pytest.raises(ApplyError):
             await client.call(app.wake, float("nan"))
         with pytest.raises(InvalidArgument):
-            await client.call(app.plan, "nobody", release.Code.model_construct(text="a" * 60 + "b"))
+            await client.call(app.plan, "rejected", release.Code.model_construct(text="a" * 60 + "b"))
 
         await client.snapshot()
         assert await client.call(app.everything) == planner("ann", "bob", "cy")
