@@ -71,9 +71,9 @@ class RaftServiceClient:
     Args:
         *addrs: The `host:port` of one or more members, or one URL such as `raftify://a:7001?node=b:7001`.
         tls: The client's certificates, if the cluster uses certificates in place of a secret.
-        token: A token from `raftify_cli secret token`, or a list of tokens during a rotation. A client that is given
-            no credential uses the variable `RAFTIFY_TOKEN` or `RAFTIFY_TOKEN_FILE`, and otherwise `RAFTIFY_SECRET` or
-            `RAFTIFY_SECRET_FILE`. One that is given `token` or `secret` cannot be pickled.
+        token: A token from `raftify_cli secret token`, or a list of tokens during a rotation. A client that is given no
+            credential uses the variable `RAFTIFY_ACCESS_TOKEN` or `RAFTIFY_ACCESS_TOKEN_FILE`, and otherwise
+            `RAFTIFY_SECRET` or `RAFTIFY_SECRET_FILE`. One that is given `token` or `secret` cannot be pickled.
         token_file: The path of a file that holds the tokens. The client reads it again when it changes.
         secret: The cluster's secret, which grants all rights. A token takes precedence.
         secret_file: The path of a file that holds the secret.

@@ -10,9 +10,10 @@ from dataclasses import dataclass, fields, replace
 from typing import Any, Final, TypeAlias
 
 from .._errors import InvalidConfig
-from .._util.hidden import Hidden
+from .._util.hidden import VARIABLE_BY_SETTING, Hidden
+from .._util.key_text import has_credential
 from .native_config import checked
-from .paths import expand_path, unquoted
+from .paths import check_not_key_text, expand_path
 from .tls import TlsConfig, checked_tls, pinned
 
 #: One secret or token, or several during a rotation. The attribute `Config.secret` is also accepted.
@@ -20,11 +21,13 @@ Credential: TypeAlias = str | Sequence[str] | Hidden
 FilePath: TypeAlias = str | os.PathLike[str]
 
 SECRET_VARIABLES: Final = ("RAFTIFY_SECRET", "RAFTIFY_SECRET_FILE")
-TOKEN_VARIABLES: Final = ("RAFTIFY_TOKEN", "RAFTIFY_TOKEN_FILE")
+TOKEN_VARIABLES: Final = ("RAFTIFY_ACCESS_TOKEN", "RAFTIFY_ACCESS_TOKEN_FILE")
 VARIABLES: Final = (*SECRET_VARIABLES, *TOKEN_VARIABLES, "RAFTIFY_INSECURE")
 #: The settings that a URL may have, because none of them is confidential.
 URL_OPTIONS: Final = ("token_file", "secret_file", "insecure")
 _FILES: Final = ("token_file", "secret_file")
+#: Makes the engine ignore the variables of tokens.
+_NO_TOKEN: Final = Hidden("token", "")
 
 
 @dataclass(frozen=True)
@@ -73,7 +76,7 @@ class Credentials:
 
     def as_node(self) -> Credentials:
         """Returns the credentials for a node's own clients. They never use a token that is meant for the application."""
-        return replace(self, token=None, token_file=None)
+        return replace(self, token=_NO_TOKEN)
 
     def pinned(self) -> Credentials:
         """Makes the paths of existing files absolute, for connections that follow a change of the working directory."""
@@ -91,8 +94,8 @@ class Credentials:
 
     def cache_key(self) -> Hashable:
         """Returns a value that is equal only for clients that would present the same credentials now."""
-        variables = tuple(Hidden(name, os.environ.get(name, "")) for name in VARIABLES)
-        return self.pinned(), variables
+        variables = [os.environ.get(name, "") for name in VARIABLES]
+        return self.pinned(), Hidden("secret", "\0".join(variables))
 
 
 def hidden(name: str, value: Credential | None) -> Hidden | None:
@@ -111,18 +114,19 @@ def hidden(name: str, value: Credential | None) -> Hidden | None:
     if re.fullmatch(r"[\s,]*", text):
         command = "secret new" if name == "secret" else "secret token ROLE"
         raise InvalidConfig(f"{name}: the value is empty; use the output of `raftify_cli {command}`", field=name)
+    if not has_credential(text):
+        check_not_key_text(name, text)
     return Hidden(name, text.encode(errors="replace").decode())
 
 
 def is_any_set(variables: Sequence[str]) -> bool:
-    """Returns whether one of the variables has a value. A number is the fencing token from `raftify_cli lock`."""
-    values = (unquoted(os.environ.get(name, "")) for name in variables)
-    return any(value and not value.isdigit() for value in values)
+    """Returns whether one of the variables has a value."""
+    return any(os.environ.get(name) for name in variables)
 
 
 def misplaced_advice(name: str) -> str:
     """Returns what to do about a credential in a place that takes only a URL. `name` is `token` or `secret`."""
-    return f"set the variable RAFTIFY_{name.upper()} instead, or add {name}_file=PATH to the URL"
+    return f"set the variable {VARIABLE_BY_SETTING[name]} instead, or add {name}_file=PATH to the URL"
 
 
 def _checked_file(name: str, path: FilePath | None) -> str | None:

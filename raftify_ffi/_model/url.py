@@ -19,7 +19,9 @@ from .paths import check_not_key_text
 from .tls import TlsConfig
 
 _FORM: Final = "use raftify://HOST:PORT?node=HOST:PORT&node=HOST:PORT"
-AUTHENTICATION_ADVICE: Final = "authenticate with RAFTIFY_TOKEN, the option token_file, or tls_cert, tls_key and tls_ca"
+AUTHENTICATION_ADVICE: Final = (
+    "authenticate with RAFTIFY_ACCESS_TOKEN, the option token_file, or tls_cert, tls_key and tls_ca"
+)
 SCHEMES: Final = ("raftify", "sqlite+raftify")
 _TLS_FILES: Final = ("tls_cert", "tls_key", "tls_ca")
 OPTIONS: Final = ("node", "timeout", "level", *_TLS_FILES, "tls_server_name", *URL_OPTIONS)

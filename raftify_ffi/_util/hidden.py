@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NoReturn
+from typing import Final, NoReturn
+
+#: The variable that the engine reads in place of each setting.
+VARIABLE_BY_SETTING: Final = {"secret": "RAFTIFY_SECRET", "token": "RAFTIFY_ACCESS_TOKEN"}
 
 
 class Hidden:
@@ -35,5 +38,5 @@ class Hidden:
     def __reduce__(self) -> NoReturn:
         raise TypeError(
             f"an object that was given {self.name}=… cannot be pickled, because the pickle would contain the "
-            f"{self.name}; use {self.name}_file=… or the variable RAFTIFY_{self.name.upper()} instead"
+            f"{self.name}; use {self.name}_file=… or the variable {VARIABLE_BY_SETTING[self.name]} instead"
         )

@@ -12,8 +12,8 @@ _KEY_REASON: Final = (
     "the TLS key, certificate or CA"
 )
 _CREDENTIAL_REASON: Final = (
-    "the value contains a secret or token, so it is not shown; give it in RAFTIFY_SECRET or RAFTIFY_TOKEN, or save it "
-    "in a file and give the file's path"
+    "the value contains a secret or token, so it is not shown; give it in RAFTIFY_SECRET or RAFTIFY_ACCESS_TOKEN, or "
+    "save it in a file and give the file's path"
 )
 #: A secret or token, even a damaged one. Unlike the name of a file, it is long and has capitals.
 _CREDENTIAL: Final = r"raftify-(?:secret|token)-(?=[\w-]*[A-Z])[\w-]{40,}"

@@ -24,7 +24,7 @@ from ._variables import VariableOption
 PROGRAM = "raftify_cli"
 #: The modules that declare commands, with the names of those, under their headings in the help.
 _COMMAND_MODULES: dict[str, dict[str, tuple[str, ...]]] = {
-    "Run a cluster": {"_serve": ("serve",), "_demo": ("demo",), "_certificates": ("tls",)},
+    "Run a cluster": {"_serve": ("serve",), "_demo": ("demo",), "_secrets": ("secret",), "_certificates": ("tls",)},
     "Read and write data": {
         "_dicts": ("get", "set", "delete", "dict"),
         "_counters": ("counter",),
@@ -51,6 +51,14 @@ _COMMAND_MODULES: dict[str, dict[str, tuple[str, ...]]] = {
     },
     "Upgrade and migrate": {"_versions": ("version",), "_rehearse": ("rehearse",), "_import": ("import",)},
     "Use other languages": {"_build_flags": ("build-flags",)},
+}
+#: Options that people try. Credentials are never arguments, because other users can list those.
+_VARIABLE_BY_OPTION = {
+    "--secret": "RAFTIFY_SECRET",
+    "--secret-file": "RAFTIFY_SECRET_FILE",
+    "--token": "RAFTIFY_ACCESS_TOKEN",
+    "--token-file": "RAFTIFY_ACCESS_TOKEN_FILE",
+    "--insecure": "RAFTIFY_INSECURE=1",
 }
 
 
@@ -146,8 +154,12 @@ def app(context: click.Context, /, debug: bool, **tls: Any) -> None:
     --endpoints, then RAFTIFY_ENDPOINTS, then 127.0.0.1:7001. A first argument such as user:42 is always taken as the
     address, so put ADDR before a name of that form.
 
-    If the nodes use TLS, this tool needs a certificate too. Pass its files with the --tls options before the
-    command, or set RAFTIFY_TLS_CERT, RAFTIFY_TLS_KEY, RAFTIFY_TLS_CA and RAFTIFY_TLS_SERVER_NAME.
+    If the nodes have a secret, set RAFTIFY_ACCESS_TOKEN or RAFTIFY_SECRET, or the path of a file in
+    RAFTIFY_ACCESS_TOKEN_FILE or RAFTIFY_SECRET_FILE. With RAFTIFY_INSECURE=1, this tool also connects to nodes that
+    have no secret yet.
+
+    If the nodes have certificates, this tool needs one too. Pass its files with the --tls options before the command,
+    or set RAFTIFY_TLS_CERT, RAFTIFY_TLS_KEY, RAFTIFY_TLS_CA and RAFTIFY_TLS_SERVER_NAME.
     """
     context.ensure_object(dict).update(debug=debug, tls=tls)
 
@@ -201,6 +213,8 @@ def _usage_hint(error: click.UsageError) -> str:
         return f"; put it before the command: {PROGRAM} {error.option_name} FILE {command} …"
     if isinstance(error, click.NoSuchOption) and error.option_name == "--tls-require-role":
         return f"; put it before the command: {PROGRAM} {error.option_name} {command} …"
+    if isinstance(error, click.NoSuchOption) and error.option_name in _VARIABLE_BY_OPTION:
+        return f"; set the variable {_VARIABLE_BY_OPTION[error.option_name]} instead"
     if isinstance(error, click.MissingParameter):
         return _endpoints.hint(context.find_root().obj, error)
     if isinstance(context.command, click.Group):

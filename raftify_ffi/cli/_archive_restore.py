@@ -256,8 +256,8 @@ def export(file: str, output: str | None, **at: Any) -> None:
     """Write the database in the archive SOURCE to FILE, a new file that sqlite3 can open. Without --to or --to-index,
     it has the latest state. The cluster is not contacted.
 
-    This restores a temporary node, which listens on 127.0.0.1 without TLS while it runs. TMPDIR needs room for three
-    copies of the database, and two of the log since the base backup.
+    This restores a temporary node, which listens on 127.0.0.1 with a throwaway secret while it runs. TMPDIR needs
+    room for three copies of the database, and two of the log since the base backup.
     """
     from .._bridge.stored_kind import other_kind
 
@@ -287,6 +287,7 @@ def export(file: str, output: str | None, **at: Any) -> None:
 async def _replay(node_id: int, node: Path, database: Path, report: Mapping[str, Any]) -> str:
     """Runs a restored node until it has applied its log, and returns the path of its snapshot."""
     from .._ffi.offline import inspect
+    from .._ffi.secrets import new_secret
     from .._model.config import Config
     from .._node.raft import Raft
     from .._sql.store import SqliteStore
@@ -295,6 +296,9 @@ async def _replay(node_id: int, node: Path, database: Path, report: Mapping[str,
         log_dir=node.parent,
         cluster_id=inspect(node, limit=0)["identity"]["cluster_id"] or "default",
         listen_addr="127.0.0.1:0",
+        # Other users of this machine must not read the data.
+        secret=new_secret(),
+        insecure=False,
         snapshot_bytes=0,
         snapshot_entries=0,
         disk_reserve=_DISK_RESERVE_BYTES,

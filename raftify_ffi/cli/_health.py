@@ -61,8 +61,8 @@ def status(addrs: tuple[str, ...], watch: bool, shares: bool, timeout: float, ou
 def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     """Check that the cluster has a leader, and that every member answers, reports no error, and applies the leader's
     current log within --timeout. The members' states must not be known to differ. Addresses that belong to no member
-    are ignored. A state at 80% of its quota adds a warning, and one that has reached an enforced quota is unhealthy.
-    A node's certificate, or an intermediate that it needs, adds a warning when it is due for renewal, and is unhealthy
+    are ignored. A state at 80% of its quota adds a warning, and one that has reached an enforced quota is unhealthy. A
+    node's certificate, or an intermediate that it needs, adds a warning when it is due for renewal, and is unhealthy
     once it has expired. So is an SQL transaction that has blocked other writers for longer than write_timeout, a
     write-ahead log that another process keeps above max_wal_bytes, and a background task that keeps failing, such as
     taking snapshots. An expired CA only adds a warning, and so does a node that has both a secret and insecure.

@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
-from pathlib import Path
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from .._model.credentials import is_any_set
-from .._util.scratch import scratch_directory
 from . import _calls, _cluster, _options, _paging, _render, _service
 from ._exit import CliError
 from ._program_signals import ProgramSignals
@@ -22,7 +17,7 @@ from ._programs import typed_program
 if TYPE_CHECKING:
     from ..kit import Shared
 
-#: The name of the fencing token in the program's environment.
+#: The name of the token in the program's environment.
 _TOKEN_VARIABLE: Final = "RAFTIFY_TOKEN"
 
 
@@ -56,8 +51,6 @@ def _lock(addr: str, name: str, program: tuple[str, ...], ttl: str, timeout: flo
 
     The program gets its fencing token in RAFTIFY_TOKEN. If the lock is lost, the program and its child processes are
     killed. The exit code is the program's, or 7 if the lock was not acquired, or 1 if it was lost.
-
-    If RAFTIFY_TOKEN held your token for the cluster, the program gets that in RAFTIFY_TOKEN_FILE.
 
     Signals are forwarded to the program. If one ends it, its child processes get 10 seconds to exit.
 
@@ -96,21 +89,6 @@ def _elect(addr: str, name: str, program: tuple[str, ...], ttl: str, value: str 
     return _with_program(addr, program, work)
 
 
-@contextmanager
-def _environment_of_program(fencing_token: int) -> Iterator[dict[str, str]]:
-    """Yields the variables to add. If the fencing token replaces a client's token, the program gets that in a file."""
-    environment = {_TOKEN_VARIABLE: str(fencing_token)}
-    if not is_any_set([_TOKEN_VARIABLE]):
-        yield environment
-        return
-
-    with scratch_directory() as directory:
-        file = Path(directory, "token")
-        file.touch(mode=0o600)
-        file.write_bytes(os.fsencode(os.environ[_TOKEN_VARIABLE]))
-        yield {**environment, f"{_TOKEN_VARIABLE}_FILE": str(file)}
-
-
 def _with_program(
     addr: str,
     program: Sequence[str],
@@ -127,8 +105,7 @@ def _with_program(
 
         async def run(token: int) -> int:
             try:
-                with _environment_of_program(token) as environment:
-                    return await signals.run(program, environment)
+                return await signals.run(program, {_TOKEN_VARIABLE: str(token)})
             except asyncio.CancelledError:
                 _render.line(f"{program[0]} was killed, because it may already be running elsewhere", err=True)
                 if {signal.SIGINT, signal.SIGTERM} & {*signals.received}:

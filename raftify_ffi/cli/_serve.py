@@ -179,9 +179,9 @@ def _serve(
 
         raftify_cli serve --id 1 --peers 1=ann:7001,2=bob:7001,3=eve:7001
 
-    Run the same command with --id 2 and --id 3 to start the other nodes. All of them need the same
-    RAFTIFY_SECRET, unless they listen only on loopback. Applications connect with raftify_ffi.kit. Without --peers, it runs a single node for experiments, and does not start on the data of a node with another
-    address.
+    Run the same command with --id 2 and --id 3 to start the other nodes. All of them need the same RAFTIFY_SECRET,
+    unless they listen only on loopback. Applications connect with raftify_ffi.kit. Without --peers, it runs a single
+    node for experiments, and does not start on the data of a node with another address.
 
     With --sql, the cluster is a replicated SQLite database for raftify_cli sql, raftify_ffi.dbapi and SQLAlchemy.
     The node keeps its copy in sql-ID/data.db in --log-dir.

@@ -23,6 +23,7 @@ _OTHER_VARIABLES: Final = (
     "RAFTIFY_ENDPOINTS",
     "RAFTIFY_FFI_LIBRARY",
     "RAFTIFY_SQL_HISTORY",
+    "RAFTIFY_TOKEN",
     *VARIABLES,
 )
 #: Matches the `NAME=value` that Kubernetes sets for each service in the namespace, such as `raftify-serve`.

@@ -104,7 +104,7 @@ def connect(
         cached_statements: Ignored, because the nodes prepare the statements.
         uri: Ignored, because `url` is always a URL.
         token: A token from `raftify_cli secret token`. Without it or the URL's `token_file`, the variables apply, such
-            as `RAFTIFY_TOKEN`.
+            as `RAFTIFY_ACCESS_TOKEN`.
 
     Raises:
         ProgrammingError: The URL is invalid.

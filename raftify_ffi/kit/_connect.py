@@ -434,8 +434,8 @@ def connect(
     Args:
         *addrs: The `host:port` of one or more members, or one URL such as `raftify://a:7001/prefix?node=b:7001`.
         tls: The client's certificates, if the cluster uses certificates in place of a secret.
-        token: A token from `raftify_cli secret token`. The default is the variable `RAFTIFY_TOKEN`. This argument,
-            `token_file`, `secret`, `secret_file` and `insecure` are the same as for `RaftServiceClient`.
+        token: A token from `raftify_cli secret token`. The default is the variable `RAFTIFY_ACCESS_TOKEN`. This
+            argument, `token_file`, `secret`, `secret_file` and `insecure` are the same as for `RaftServiceClient`.
         fail_fast: Whether to use a circuit breaker. Once every node refuses connections, or a call has timed out
             without a leader, calls raise `NoLeader` immediately until the cluster answers again.
 

@@ -3,6 +3,9 @@
 The child stops and deletes its data when its standard input is closed, so it cleans up even after a parent that was
 killed. If it first reads a line with a path, it saves a backup there. The parent asks for that as it exits, when it can
 no longer start a client's threads.
+
+The node has a throwaway secret, which its clients read from a file in that directory. So neither side uses the
+credentials of the real cluster, which may be in the environment.
 """
 
 from __future__ import annotations
@@ -10,12 +13,14 @@ from __future__ import annotations
 import json
 import os
 import pkgutil
+import secrets
+import shutil
 import signal
 import subprocess
 import sys
 import tempfile
 import threading
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,13 +31,20 @@ from ..._util.escape import escape
 _TRANSACTION_TIMEOUT_S: Final = 24 * 3600.0
 _READY: Final = "raftify: ready\n"
 #: The working directory may be a source tree of this package without the native library.
-_CHILD_SOURCE: Final = f"import sys; sys.path[:] = sys.argv[4:]; from {__name__} import main; main(*sys.argv[1:4])"
+_CHILD_SOURCE: Final = f"import sys; sys.path[:] = sys.argv[5:]; from {__name__} import main; main(*sys.argv[1:5])"
+#: Other users must not be able to guess the name of a node's directory.
+_DIRECTORY_PREFIX: Final = f"raftify-django-{secrets.token_hex(8)}-"
 
 
 def free_address() -> str:
     from ...testing import free_ports  # it takes long to import
 
     return f"127.0.0.1:{free_ports(1)[0]}"
+
+
+def secret_file_of(addr: str) -> str:
+    """Returns where the node that this process starts at `addr` will have its secret."""
+    return os.path.join(tempfile.gettempdir(), _DIRECTORY_PREFIX + addr.rpartition(":")[2], "secret")
 
 
 class TemporaryNode:
@@ -42,9 +54,9 @@ class TemporaryNode:
     """
 
     def __init__(self, addr: str, on_connect: str = "", backup: Path | None = None) -> None:
-        self._addr, self._parent = addr, os.getpid()
+        self._addr, self._secret_file, self._parent = addr, secret_file_of(addr), os.getpid()
         self._process = subprocess.Popen(
-            [sys.executable, "-c", _CHILD_SOURCE, addr, on_connect, str(backup or ""), *sys.path],
+            [sys.executable, "-c", _CHILD_SOURCE, addr, self._secret_file, on_connect, str(backup or ""), *sys.path],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -61,7 +73,7 @@ class TemporaryNode:
         raise ChildProcessError(escape(last))
 
     def save(self, path: Path) -> None:
-        _save(self._addr, path)
+        _save(self._addr, self._secret_file, path)
 
     def stop(self, keep_as: Path | None = None) -> None:
         """Stops the node, after it has replaced the file `keep_as` with a backup. It does nothing in a forked process."""
@@ -76,15 +88,17 @@ class TemporaryNode:
             )
 
 
-def _save(addr: str, path: Path) -> None:
-    with tempfile.TemporaryDirectory(dir=path.parent) as directory, closing(connect_blocking(addr)) as client:
+def _save(addr: str, secret_file: str, path: Path) -> None:
+    client = connect_blocking(addr, secret_file=secret_file)
+    with closing(client), tempfile.TemporaryDirectory(dir=path.parent) as directory:
         client.backup(new := Path(directory, "backup"))
         new.replace(path)
 
 
-def main(addr: str, on_connect: str, backup: str) -> None:
+def main(addr: str, secret_file: str, on_connect: str, backup: str) -> None:
     from ... import run
     from ..._ffi.offline import rebuild
+    from ..._ffi.secrets import new_secret
 
     to_parent = os.dup(1)
 
@@ -92,7 +106,7 @@ def main(addr: str, on_connect: str, backup: str) -> None:
         try:
             with open(0, "rb", buffering=0, closefd=False) as requests:
                 if line := requests.readline():
-                    _save(addr, Path(json.loads(line)))
+                    _save(addr, secret_file, Path(json.loads(line)))
         except Exception as error:
             os.write(to_parent, str(error).encode(errors="replace"))
         finally:
@@ -106,12 +120,19 @@ def main(addr: str, on_connect: str, backup: str) -> None:
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     threading.Thread(target=stop_with_parent, daemon=True).start()
-    with tempfile.TemporaryDirectory(prefix="raftify-django-") as directory:
+    with ExitStack() as cleanup:
+        directory = Path(secret_file).parent
+        directory.mkdir(mode=0o700)
+        cleanup.callback(shutil.rmtree, directory)
+        Path(secret_file).touch(mode=0o600)
+        Path(secret_file).write_text(new_secret())
+
         logs, nodes = Path(directory, "logs"), {1: addr}
         if backup:
             rebuild(backup, logs, nodes)
         store = _database(Path(directory, "data.db"), on_connect) if on_connect else kit.SharedState()
-        run(store, nodes=nodes, node_id=1, config=Config(log_dir=str(logs)), main=announce)
+        config = Config(log_dir=logs, secret_file=secret_file, insecure=False)
+        run(store, nodes=nodes, node_id=1, config=config, main=announce)
 
 
 def _database(path: Path, on_connect: str) -> Any:

@@ -10,13 +10,14 @@ import sys
 import threading
 from contextlib import suppress
 from typing import Final
+from urllib.parse import urlencode
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from ... import InvalidConfig
 from ..._model.url import parse_url
-from ._temporary_node import TemporaryNode, free_address
+from ._temporary_node import TemporaryNode, free_address, secret_file_of
 
 #: Both runners import the project before they set up Django's test environment, and it may use a cache meanwhile.
 _IS_TEST_COMMAND: Final = "pytest_django.plugin" in sys.modules or (
@@ -48,7 +49,11 @@ def location_in_tests(location: str, worker: int) -> str:
     # Aliases share their keys exactly if they do so on the real clusters.
     prefix = hashlib.sha256(repr((sorted(url.addrs), url.prefix, worker)).encode()).hexdigest()[:16]
     with _starting:
-        return f"raftify://{_temporary_address()}/{prefix}" + (f"?timeout={url.timeout}" if url.timeout else "")
+        addr = _temporary_address()
+    options = {"secret_file": secret_file_of(addr)}
+    if url.timeout:
+        options["timeout"] = str(url.timeout)
+    return f"raftify://{addr}/{prefix}?{urlencode(options, safe='/')}"
 
 
 def _site_addresses() -> set[str]:

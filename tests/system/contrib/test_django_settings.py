@@ -10,6 +10,7 @@ import raftify_ffi.contrib.django.database_url
 from raftify_ffi.contrib.django.db import _checks
 from raftify_ffi.contrib.django.db._settings import checked_url
 from raftify_ffi.dbapi._url import parse_url
+from support.infrastructure.secrets import new_secret, token_of
 from support.polling import TIMEOUT
 from support.running.processes import free_ports
 from support.sql.django_databases import ENGINE, registered, wrapper
@@ -26,6 +27,7 @@ URLS = [
     "raftify://ann:7001?timeout=30&statement_timeout=2m&foreign_keys=true&level=stale",
     "raftify://ann:7001?timeout=0.5&statement_timeout=90&foreign_keys=0",
     "raftify://ann:7001?timeout=0",
+    "raftify://ann:7001?token_file=/run/secrets/token&insecure=true",
     "raftify://ann:7001?node=bob:7001&local=127.0.0.1:7001",
     "raftify://ann:7001?local=[::1]:7001",
 ]
@@ -116,7 +118,7 @@ def test_host_port_and_options_describe_a_url(database, url):
         ({"HOST": "ann:1", "NAME": "staging"}, r"\['NAME'] is 'staging', but a cluster has only one database"),
         ({"HOST": "ann:1", "OPTIONS": {"tls_ca": "a"}}, r"tls_cert is missing"),
         ({"HOST": "ann:1", "OPTIONS": {"level": ["stale", "stale"]}}, r"level is repeated"),
-        ({"HOST": "ann:1", "OPTIONS": {"sslmode": "require"}}, r"\['sslmode'] requires TLS; add the options tls_cert"),
+        ({"HOST": "ann:1", "OPTIONS": {"sslmode": "require"}}, r"\['sslmode'] requires TLS; authenticate with"),
         ({"NAME": "raftify://ann:1", "HOST": "bob"}, r"\['HOST'] cannot be combined with a URL in NAME"),
         ({"NAME": "raftify://ann:1", "OPTIONS": {"node": "bob:1"}}, r"\['node'] cannot be combined with a URL"),
         ({"NAME": "raftify://ann:1", "PASSWORD": "secret"}, r"\['PASSWORD'] is not used .* tls_cert"),
@@ -161,3 +163,27 @@ def test_the_check_escapes_what_the_nodes_say(sql_addr, monkeypatch):
     with registered(HOST=sql_addr) as connection:
         (warning,) = _checks.check_databases([connection.alias])
     assert warning.msg.endswith(r"could not be checked: \x1b[2J\nforged")
+
+
+@pytest.mark.parametrize("source", ["option", "variable"])
+def test_a_token_satisfies_sslmode_and_then_never_falls_back_to_plaintext(source, monkeypatch):
+    options = {"sslmode": "require"}
+    if source == "option":
+        options["token_file"] = "token"
+    else:
+        monkeypatch.setenv("RAFTIFY_ACCESS_TOKEN_FILE", "token")
+    monkeypatch.setenv("RAFTIFY_INSECURE", "1")
+
+    assert parse_url(checked_url(wrapper(HOST="ann:1", OPTIONS=options))).credentials.insecure is False
+    with pytest.raises(ImproperlyConfigured, match="requires TLS; remove the option insecure"):
+        checked_url(wrapper(HOST="ann:1", OPTIONS={**options, "insecure": True}))
+
+
+def test_a_token_in_the_wrong_setting_is_rejected_and_not_shown():
+    token = token_of(new_secret())
+    databases = [{"NAME": token}, {"HOST": token}, {"HOST": "ann", "PORT": token}]
+    databases += [{"HOST": "ann:1", "PASSWORD": token}, {"HOST": "ann:1", "OPTIONS": {"token": token}}]
+    for database in [*databases, {"HOST": "ann:1", "OPTIONS": {"token_file": token}}]:
+        with pytest.raises(ImproperlyConfigured) as raised:
+            checked_url(wrapper(**database))
+        assert token[-30:] not in f"{raised.value} {raised.value.__context__}"

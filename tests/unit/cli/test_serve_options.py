@@ -16,6 +16,7 @@ from raftify_ffi.cli._app import execute
 from raftify_ffi.cli._exit import CliError
 from raftify_ffi.cli._serve import COMMANDS
 from raftify_ffi.cli._serve_options import id_from_hostname
+from support.infrastructure.secrets import new_secret
 from support.running.processes import free_ports
 
 
@@ -228,3 +229,34 @@ def test_the_election_timeout_replaces_that_of_the_file(file: Path, started: lis
     file.write_text("raft = {election_tick = 30, priority = 2}")
     execute(["serve", "--config", str(file), "--election-timeout", "200ms"])
     assert started[0].raft_config == RaftConfig(election_timeout=0.2, priority=2)
+
+
+@pytest.mark.parametrize(
+    "name", ["RAFTIFY_SECERT", "RAFTIFY_SECRETS", "RAFTIFY_SERVE_SECRET", "raftify_secret", "RAFTIFY_AUTH"]
+)
+def test_a_secret_in_an_unknown_variable_prevents_the_start(
+    name: str, started: list[Config], monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    monkeypatch.setenv(name, secret := new_secret())
+    assert (execute(["serve", "--insecure"]), started) == (2, [])
+    error = capsys.readouterr().err
+    assert name in error and "rename the variable to RAFTIFY_SECRET" in error and secret not in error
+
+
+def test_a_node_with_a_secret_starts_beside_other_secrets(
+    started: list[Config], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    for name in ("RAFTIFY_SECRET", "RAFTIFY_OLD_SECRET"):
+        monkeypatch.setenv(name, new_secret())
+    monkeypatch.setenv("RAFTIFY_INSECURE", "1")
+    assert execute(["serve"]) == 0
+    assert [message.split(";")[0] for message in caplog.messages] == [
+        "ignoring the unknown environment variable RAFTIFY_OLD_SECRET"
+    ]
+    assert started[0].insecure is None, "the engine reads the variable"
+
+
+def test_the_options_override_the_secret_and_insecure_of_the_file(started: list[Config], file: Path) -> None:
+    file.write_text(f'secret = "{new_secret()}"\ninsecure = false\n')
+    assert execute(["serve", "--config", str(file), "--secret-file=secret", "--insecure"]) == 0
+    assert (started[0].secret, started[0].secret_file, started[0].insecure) == (None, "secret", True)

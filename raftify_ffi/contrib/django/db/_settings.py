@@ -10,8 +10,11 @@ from urllib.parse import parse_qsl, urlencode
 from django.core.exceptions import ImproperlyConfigured
 
 from .... import InvalidConfig, dbapi
-from ...._model.url import OPTIONS, duration_option, is_url
+from ...._model.credentials import SECRET_VARIABLES, TOKEN_VARIABLES, Credentials, is_any_set, misplaced_advice
+from ...._model.url import AUTHENTICATION_ADVICE, OPTIONS, duration_option, is_url
+from ...._util.key_text import without_credentials
 from ....dbapi._url import SQL_OPTIONS, parse_url
+from .._temporary_node import secret_file_of
 
 #: The options that do not go into the URL. dj-database-url's `ssl_require` adds `sslmode`.
 _OWN_OPTIONS: Final = ("init_command", "timeout", "transaction_mode", "sslmode")
@@ -46,7 +49,8 @@ def checked_url(connection: Any) -> str:
     try:
         return url_of(connection.settings_dict)
     except _InvalidSetting as error:
-        raise ImproperlyConfigured(f"{setting_name(connection, *error.keys)} {error.reason}") from None
+        problem = without_credentials(f"{setting_name(connection, *error.keys)} {error.reason}")
+    raise ImproperlyConfigured(problem)
 
 
 def url_of(settings: Mapping[str, Any]) -> str:
@@ -55,8 +59,7 @@ def url_of(settings: Mapping[str, Any]) -> str:
     _check_options(options)
     for key in ("USER", "PASSWORD"):
         if settings[key]:
-            advice = "remove it, and authenticate with the options tls_cert, tls_key and tls_ca"
-            raise _InvalidSetting(f"is not used by this backend; {advice}", key)
+            raise _InvalidSetting(f"is not used by this backend; remove it, and {AUTHENTICATION_ADVICE}", key)
     if isinstance(name, TemporaryUrl):  # the other settings still describe the real cluster
         return name
     query = [(key, value) for key in _URL_OPTIONS if key != "node" for value in _values(options.get(key))]
@@ -80,14 +83,29 @@ def url_of(settings: Mapping[str, Any]) -> str:
         first, *others = _addresses(settings["HOST"], settings["PORT"], "HOST")
         others += _addresses(options.get("node"), settings["PORT"], "OPTIONS", "node")
         url, query = f"raftify://{first}", [*(("node", addr) for addr in others), *query]
-    if query:
-        url += ("&" if "?" in url else "?") + urlencode(query, safe=":/")
+    url = _with_options(url, query)
     try:
         cluster = parse_url(url)
     except dbapi.ProgrammingError as error:
         raise _InvalidSetting(f"is invalid: {error}", *(["NAME"] if url == name else [])) from None
-    if cluster.credentials.tls is None and options.get("sslmode") not in _OPTIONAL_TLS:
-        raise _InvalidSetting("requires TLS; add the options tls_cert, tls_key and tls_ca", "OPTIONS", "sslmode")
+    return url if options.get("sslmode") in _OPTIONAL_TLS else _encrypted_url(url, cluster.credentials)
+
+
+def _with_options(url: str, options: list[tuple[str, str]]) -> str:
+    if not options:
+        return url
+    return url + ("&" if "?" in url else "?") + urlencode(options, safe=":/")
+
+
+def _encrypted_url(url: str, credentials: Credentials) -> str:
+    """Returns a URL whose connections are encrypted, even if RAFTIFY_INSECURE is set."""
+    if credentials.insecure:
+        raise _InvalidSetting("requires TLS; remove the option insecure", "OPTIONS", "sslmode")
+    if not credentials.is_given() and not is_any_set((*TOKEN_VARIABLES, *SECRET_VARIABLES)):
+        raise _InvalidSetting(f"requires TLS; {AUTHENTICATION_ADVICE}", "OPTIONS", "sslmode")
+
+    if credentials.tls is None and credentials.insecure is None:
+        return _with_options(url, [("insecure", "false")])
     return url
 
 
@@ -98,13 +116,15 @@ def temporary_url(settings: Mapping[str, Any], addr: str) -> TemporaryUrl:
         (name, value) for name in ("statement_timeout", "local") for value in _values(settings["OPTIONS"].get(name))
     ]
     kept = {name: addr if name == "local" else value for name, value in query if name.endswith(("timeout", "local"))}
-    url = TemporaryUrl(f"raftify://{addr}?{urlencode(kept, safe=':')}".removesuffix("?"))
+    url = TemporaryUrl(_with_options(f"raftify://{addr}", [*kept.items(), ("secret_file", secret_file_of(addr))]))
     url.clones = {}
     return url
 
 
 def _check_options(options: Mapping[str, Any]) -> None:
     for key in options:
+        if key in ("token", "secret"):
+            raise _InvalidSetting(f"is not supported; {misplaced_advice(key)}", "OPTIONS", key)
         if key not in (known := (*_OWN_OPTIONS, *_URL_OPTIONS)):
             raise _InvalidSetting(f"is unknown; use {', '.join(known)}", "OPTIONS", key)
     if options.get("timeout") is not None:

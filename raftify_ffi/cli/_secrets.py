@@ -1,0 +1,44 @@
+"""The commands `secret new` and `secret token`."""
+
+from __future__ import annotations
+
+import click
+
+from ._certificates import CLIENT_ROLES
+
+
+@click.group()
+def secret() -> None:
+    """Create the secret of a cluster, and tokens for its clients."""
+
+
+@secret.command("new", short_help="Print a new secret.")
+def secret_new() -> None:
+    """Print a new secret. Give the same one to every node of a cluster:
+
+        export RAFTIFY_SECRET=$(raftify_cli secret new)
+
+    Or save it in a file, and set RAFTIFY_SECRET_FILE to its path. The secret grants all rights, so give
+    applications a token instead.
+    """
+    from .._ffi.secrets import new_secret
+
+    click.echo(new_secret())
+
+
+@secret.command("token", short_help="Print a token for one role.")
+@click.argument("role", metavar="ROLE", type=click.Choice(CLIENT_ROLES, case_sensitive=False))
+def secret_token(role: str) -> None:
+    """Print a token for ROLE, which is admin, client or read-only. Give it to an application in RAFTIFY_ACCESS_TOKEN,
+    or in a file whose path is in RAFTIFY_ACCESS_TOKEN_FILE.
+
+    The token is derived from the secret in RAFTIFY_SECRET or RAFTIFY_SECRET_FILE, without contacting a node, and is
+    valid for as long as the nodes have that secret. During a rotation, the output has a token for each secret,
+    separated by commas. Use it as one value.
+    """
+    from .._ffi.secrets import new_tokens
+
+    click.echo(new_tokens(role))
+
+
+COMMANDS = (secret,)
