@@ -16,7 +16,15 @@ import msgspec
 from .._errors import StorageError, WrongDirectory
 from .._ffi.offline import check, inspect
 from .._model.call_format import is_call
-from .._model.store_kind import BYTE_STORE, CLASS_PREFIX, KIT_STORE, SQL_PAGES_NAME, SQL_STORE, sqlite_version_hash
+from .._model.store_kind import (
+    BYTE_STORE,
+    CLASS_PREFIX,
+    KIT_STORE,
+    SQL_PAGES_NAME,
+    SQL_STORE,
+    sqlite_release_of,
+    sqlite_version_hash,
+)
 
 #: The number of entries in the first read. A class normally has its initial state among them.
 _FIRST_PAGE_ENTRIES: Final = 8
@@ -54,9 +62,9 @@ def _stored_kind(directory: Path, kind: str) -> str | None:
     if "version_hash" not in report:
         return None  # raftify-py wrote the directory, and the node explains how to import it
     has_version_hash = int(report["version_hash"], 16) != 0
-    if has_version_hash and report["version_hash"] in _sqlite_hashes():
+    if has_version_hash and _is_sql_version(report["version_hash"]):
         return SQL_STORE
-    # The hash may also stand for a release of SQLite that is not in that list.
+    # The hash may also stand for a release of SQLite that is too new to be recognised.
     byte_store = None if kind == SQL_STORE and has_version_hash else BYTE_STORE
     snapshot = report["snapshot"]
     if snapshot is not None and snapshot["has_file"] and snapshot["size"]:
@@ -76,9 +84,8 @@ def _stored_kind(directory: Path, kind: str) -> str | None:
     return byte_store if (is_bootstrapped if kind == SQL_STORE else has_raw_commands) else None
 
 
-def _sqlite_hashes() -> Iterator[str]:
-    yield sqlite_version_hash(SQL_PAGES_NAME)
-    yield from (sqlite_version_hash(f"3.{minor}.{patch}") for minor in range(31, 100) for patch in range(20))
+def _is_sql_version(version_hash: str) -> bool:
+    return version_hash == sqlite_version_hash(SQL_PAGES_NAME) or sqlite_release_of(version_hash) is not None
 
 
 def _start_of_state(directory: Path, index: int) -> bytes:

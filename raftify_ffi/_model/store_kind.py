@@ -19,3 +19,9 @@ SQL_PAGES_NAME: Final = "pages"
 def sqlite_version_hash(version: str) -> str:
     """Returns the hash of the state machine version that stands for a release of SQLite."""
     return hashlib.sha256(f"SQLite {version}".encode()).hexdigest()[:16]
+
+
+def sqlite_release_of(version_hash: str) -> str | None:
+    """Returns the release of SQLite that has this hash, if there is one."""
+    releases = (f"3.{minor}.{patch}" for minor in range(31, 100) for patch in range(20))
+    return next((release for release in releases if sqlite_version_hash(release) == version_hash), None)

@@ -215,3 +215,10 @@ def _set_up(extensions: Sequence[str], on_connect: Callable[[Any], object] | Non
         connection.load_extension(path)
     if on_connect is not None:
         on_connect(connection)
+
+
+def replaying_store(path: Path, releases: dict[int, str]) -> SqliteStore:
+    """Returns a store that replays the statements of these releases of SQLite, given by the store's version."""
+    store = SqliteStore(path)
+    store._versions = dict(sorted(releases.items())) or store._versions
+    return store

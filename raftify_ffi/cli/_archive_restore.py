@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Any, Final
 
 import click
@@ -18,7 +19,7 @@ import click
 from .._archive.catalog import Catalog, Extent
 from .._archive.layout import CLOCK_TOLERANCE_US, Base, Chunk
 from .._errors import CorruptData
-from .._model.store_kind import SQL_STORE
+from .._model.store_kind import SQL_PAGES_VERSION, SQL_STORE, sqlite_release_of
 from .._util.cancel_scope import cancel_all
 from . import _archive_source as archives
 from . import _arguments, _backups, _options, _progress, _render
@@ -268,12 +269,16 @@ def export(file: str, output: str | None, **at: Any) -> None:
         files = target.download(directory)
         # The id of a removed member cannot be used again. The restore reports a backup that lists none.
         with archives.decoding(target.catalog, target.base.key):
-            node_id = min(map(int, _backups.look(files.base).get("members", ())), default=1)
+            base = _backups.look(files.base)
+            node_id = min(map(int, base.get("members", ())), default=1)
+            has_statements = base["whole"] and base["version"] != SQL_PAGES_VERSION
+            base_hash = _version_hash(files.base, node_id, directory) if has_statements else ""
         report = target.restore(files, os.path.join(directory, "logs"), {node_id: _TEMPORARY_ADDR})
         if other_kind(node := Path(report["directories"][0]), SQL_STORE):
             raise InvalidUsage(f"{name} is not the archive of an SQL cluster; use `raftify_cli archive restore`")
+        releases = _sqlite_releases(base_hash, node, directory) if has_statements else {}
         (data := Path(directory, "sql")).mkdir()
-        snapshot = asyncio.run(_replay(node_id, node, data / "data.db", report))
+        snapshot = asyncio.run(_replay(node_id, node, data / "data.db", releases, report))
         shutil.rmtree(data)
         with _progress.polled(lambda: f"writing {file}"):
             _backups.export_database(snapshot, name, file, directory)
@@ -284,14 +289,34 @@ def export(file: str, output: str | None, **at: Any) -> None:
         _render.paragraph(f"{file}: {_state_text(report)}")
 
 
-async def _replay(node_id: int, node: Path, database: Path, report: Mapping[str, Any]) -> str:
+def _version_hash(base: str, node_id: int, scratch: str) -> str:
+    """Returns the hash of a base backup's version. A restored node reports only that of the end of its log."""
+    from .._ffi.offline import inspect, rebuild
+
+    with TemporaryDirectory(dir=scratch) as without_log:
+        rebuild(base, without_log, {node_id: _TEMPORARY_ADDR})
+        return str(inspect(without_log, limit=0)["version_hash"])
+
+
+def _sqlite_releases(base_hash: str, node: Path, scratch: str) -> dict[int, str]:
+    """Returns the releases of SQLite that ran the statements in a restored node's log, by the store's version."""
+    from .._ffi.offline import extract_replay
+
+    with TemporaryFile(dir=scratch) as state, TemporaryFile(dir=scratch) as commands:
+        replay = extract_replay(node, state.fileno(), commands.fileno(), from_newest=True)
+    hashes = {replay["version"]: base_hash} | {one["number"]: one["hash"] for one in replay["activations"]}
+    return {number: release for number, hash in hashes.items() if (release := sqlite_release_of(hash))}
+
+
+async def _replay(node_id: int, node: Path, database: Path, releases: dict[int, str], report: Mapping[str, Any]) -> str:
     """Runs a restored node until it has applied its log, and returns the path of its snapshot."""
     from .._ffi.offline import inspect
     from .._ffi.secrets import new_secret
     from .._model.config import Config
     from .._node.raft import Raft
-    from .._sql.store import SqliteStore
+    from .._sql.store import replaying_store
 
+    store = replaying_store(database, releases)
     config = Config(
         log_dir=node.parent,
         cluster_id=inspect(node, limit=0)["identity"]["cluster_id"] or "default",
@@ -306,7 +331,7 @@ async def _replay(node_id: int, node: Path, database: Path, report: Mapping[str,
         hung_write="1h",
         hung_program="1h",
     )
-    raft = Raft.build(node_id, _TEMPORARY_ADDR, SqliteStore(database), config)
+    raft = Raft.build(node_id, _TEMPORARY_ADDR, store, config)
 
     async def run() -> str:
         await raft.run()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import math
 import mmap
 import os
@@ -23,6 +22,7 @@ from msgspec import msgpack
 from ..._errors import Refused
 from ..._util.allocator import release_free_memory
 from ..node.limits import DEADLINE_PASSED, RunningSql, WriteLimits
+from .handles import handle_of, sqlite_library
 
 _SQLITE_LIMIT_LENGTH: Final = 0
 #: The memory of an encoded row besides its bytes.
@@ -34,11 +34,8 @@ def limit_values(db: sqlite3.Connection, size: int) -> None:
     if sys.version_info >= (3, 11):
         db.setlimit(_SQLITE_LIMIT_LENGTH, size)
     elif sys.implementation.name == "cpython":
-        # Python 3.10 has no `setlimit`. Its connection object has the SQLite handle as its first field.
-        with contextlib.suppress(OSError, AttributeError):
-            library = ctypes.CDLL(getattr(sys.modules["_sqlite3"], "__file__", None))
-            handle = ctypes.c_void_p.from_address(id(db) + object.__basicsize__)
-            library.sqlite3_limit(handle, _SQLITE_LIMIT_LENGTH, size)
+        with contextlib.suppress(OSError, AttributeError):  # Python 3.10 has no `setlimit`
+            sqlite_library().sqlite3_limit(handle_of(db), _SQLITE_LIMIT_LENGTH, size)
 
 
 def _proc_number(path: str, position: int) -> int:

@@ -10,7 +10,6 @@ from ..._model.digests import StateDigest
 from ..._model.store_interface import Apply, Batch, Host
 from ..._util.threads import in_thread, tell
 from ..node.files import open_in_thread
-from ..node.limits import WriteLimits
 from ..node.open_database import OpenDatabase, StoreSettings
 from ..node.queries import Queries
 from ..node.watches import Watches
@@ -26,9 +25,10 @@ from .writer import Writer
 class StatementDatabase(OpenDatabase):
     """Runs every entry on this node's file."""
 
-    def __init__(self, file: DatabaseFile, limits: WriteLimits, watches: Watches, host: Host) -> None:
-        self.file = file
-        self.digests = SqlDigests(file.path)
+    def __init__(self, file: DatabaseFile, settings: StoreSettings, watches: Watches, host: Host) -> None:
+        self.file, self._settings, self._host = file, settings, host
+        limits = settings.limits
+        self.digests = SqlDigests(file.path, self._has_changed_sqlite)
         fail = partial(tell, asyncio.get_running_loop(), host.fail)
         self.writer = writer = Writer(
             file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads(), fail
@@ -44,7 +44,22 @@ class StatementDatabase(OpenDatabase):
             remove_copies(settings.path)
             return file
 
-        return cls(await open_in_thread(open_file), settings.limits, watches, host)
+        database = cls(await open_in_thread(open_file), settings, watches, host)
+        database._warn_if_sqlite_is_unlisted()
+        return database
+
+    def _has_changed_sqlite(self) -> bool:
+        return len({self.file.sqlite_of(self.file.version), *self._settings.versions.values()}) > 1
+
+    def _warn_if_sqlite_is_unlisted(self) -> None:
+        """The engine holds such a node back, but cannot name the setting that it lacks."""
+        written, own = self.file.sqlite_of(self.file.version), self._settings.sqlite
+        if self.file.applied and written not in self._settings.versions.values():
+            self._host.warn(
+                f"{self.file.path} was written by SQLite {written}, and this program has SQLite {own}, so the node "
+                "applies no statements until the switch to pages. If it stays behind, list both versions on every "
+                f'node, with --sql-setting versions={written},{own} or SqliteStore(…, versions=["{written}", "{own}"])'
+            )
 
     @property
     def applied_index(self) -> int:
@@ -69,6 +84,7 @@ class StatementDatabase(OpenDatabase):
     async def _replace_content(self, chunks: Iterable[bytes]) -> None:
         await self.digests.abandon_slice()
         await self.writer.on_thread(lambda: self.writer.replace_content(lambda: restore(self.file, chunks)))
+        self._warn_if_sqlite_is_unlisted()
 
     async def _close_file(self) -> None:
         await self.digests.abandon_slice()

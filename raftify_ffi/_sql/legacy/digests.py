@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import sqlite3
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -30,13 +31,17 @@ _POLL_TIMEOUT_S: Final = 0.005
 _START: Final = b"s"
 _POLL: Final = b"p"
 _COLLECT: Final = b"c"
+#: The leader puts this before the position to collect a slice without the planner's statistics, which each release of
+#: SQLite writes in another order. A node that does not know the mark finds no such position, and abstains.
+_WITHOUT_STATISTICS: Final = b"\xc1"
+_STATISTICS_LABEL: Final = "table sqlite_stat1"
 
 
 class SqlDigests:
     """Hashes the slices of one node's database."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    def __init__(self, path: Path, has_changed_sqlite: Callable[[], bool] = lambda: False) -> None:
+        self._path, self._has_changed_sqlite = path, has_changed_sqlite
         #: The latest slice: its encoded position, its entries, and the task that reads them.
         self._position: bytes | None = None
         self._slice = DigestSlice(b"")
@@ -47,7 +52,7 @@ class SqlDigests:
         """Performs one step of a pass. Everything applied so far must be committed to the file."""
         if cursor.startswith(FINER_PREFIX):
             return self._slice.finer(cursor)
-        step, position = cursor[:1] or _START, cursor[1:]
+        step, position = cursor[:1] or _START, cursor[1:].removeprefix(_WITHOUT_STATISTICS)
         if step == _START:
             await self._start(position)
         if self._reading is None or position != self._position:
@@ -55,10 +60,13 @@ class SqlDigests:
         if step == _COLLECT:
             digest = await shielded(self._reading)
             self._progress = digest.progress
+            if cursor.startswith(_COLLECT + _WITHOUT_STATISTICS):
+                return digest._replace(parts=[part for part in digest.parts or () if part.label != _STATISTICS_LABEL])
             return digest
         if step == _POLL:
             await asyncio.wait([self._reading], timeout=_POLL_TIMEOUT_S)
-        return StateDigest([], (_COLLECT if self._reading.done() else _POLL) + position, self._progress, 0.0)
+        collect = _COLLECT + _WITHOUT_STATISTICS if self._has_changed_sqlite() else _COLLECT
+        return StateDigest([], (collect if self._reading.done() else _POLL) + position, self._progress, 0.0)
 
     async def _start(self, position: bytes) -> None:
         await self.abandon_slice()

@@ -193,6 +193,10 @@ class DatabaseFile:
             new.backup(db)
         db.execute("BEGIN IMMEDIATE")
 
+    def sqlite_of(self, version: int) -> str:
+        """Returns the release of SQLite that a version of the store stands for."""
+        return self._versions.get(version, sqlite3.sqlite_version)
+
     def reconnect(self) -> None:
         """Replaces the connection with a new one. The open transaction must have changed nothing."""
         with closing_on_error(connect(self.path)) as db:

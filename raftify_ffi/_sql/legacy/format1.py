@@ -25,6 +25,7 @@ from ..tokens import quoted
 from .budget import EncodedRows
 from .file import DatabaseFile, is_local_damage, says_damaged
 from .functions import Format1Functions
+from .older_sqlite import drop_samples
 from .rules import (
     ATTACH_ACTIONS,
     CREATE_VTABLE,
@@ -65,8 +66,9 @@ _CHANGING_WORD: Final = re.compile(
 class Format1:
     """Applies format 1 commands on the file's connection."""
 
-    def __init__(self, file: DatabaseFile) -> None:
+    def __init__(self, file: DatabaseFile, *, drops_samples: bool) -> None:
         self._file = file
+        self._drops_samples = drops_samples
         self._db = file.db
         self._functions = Format1Functions(file.db)
         #: The running statement, or None during the library's own.
@@ -103,6 +105,8 @@ class Format1:
             # A unique text makes SQLite prepare the statement again, and count its steps from zero.
             answers += [self._run(f"/* {applied.index} */ {sql}", rows) for sql, *rows in statements]
             self._sql = None
+            if self._drops_samples:
+                drop_samples(self._db)
             self._file.commit(applied.index, applied.version)
         except Exception as error:
             self._sql = None

@@ -57,6 +57,7 @@ class StatementLeader(Leader[StatementTransaction]):
         self._wal = writer.file.path.with_name(f"{writer.file.path.name}-wal")
 
     def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]:
+        self._writer.use_version(batch.version)
         if self._open is None and not batch.waiting and not batch.full and (verdicts := self._prepare_on_loop(batch)):
             return verdicts
         return self._prepare_later(batch)

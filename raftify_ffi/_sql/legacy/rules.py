@@ -93,6 +93,8 @@ class WriteRules:
         self.is_unlogged = False
         #: Why it was rejected, or an empty string.
         self.refused = ""
+        #: Whether it is an `ALTER TABLE` that has checked the existing rows.
+        self.has_checked_rows = False
         db.set_authorizer(self.authorize)
 
     def authorize(
@@ -111,6 +113,7 @@ class WriteRules:
         if reason:
             self.refused = reason
             return sqlite3.SQLITE_DENY
+        self.has_checked_rows |= action == READ and name == "pragma_quick_check"
         if action in (INSERT, UPDATE, DELETE):
             if name.startswith("sqlite_"):
                 effects.changes_schema |= name.startswith("sqlite_stat")

@@ -27,6 +27,7 @@ from .budget import EncodedRows
 from .commit_check import CHECK_SCHEMA
 from .file import DatabaseFile
 from .functions import Functions
+from .older_sqlite import AddColumn
 from .plans import plan_of
 from .rules import MODULES, NO_OWN_TABLE, SHADOW_SUFFIXES, Effects, WriteRules
 from .sql_text import selects_from, with_numbered_parameters
@@ -90,6 +91,7 @@ class Statements:
         self._known: OrderedDict[str, KnownStatement] = OrderedDict()
         self._serial = 0
         self._is_interactive = self._keeps_counters = self._is_replay = False
+        self._add_column: AddColumn | None = None
         #: For each written table, the query for its largest row id. None if it has no row ids.
         self._max_row_id_queries: dict[str, str | None] = {}
         #: Whether the connection may have cached something that a new one would not have.
@@ -165,12 +167,14 @@ class Statements:
         *,
         logged: bool = True,
         zeroed: Container[int] = (),
+        add_column: AddColumn | None = None,
         is_replay: bool = False,
     ) -> bytes:
         """Runs the statements of one call, and returns their encoded results. `zeroed` has the positions before which
-        `changes()` is set to 0 (`zeroed_changes.py`). With `is_replay`, a leader has already accepted the call."""
+        `changes()` is set to 0 (`zeroed_changes.py`). `add_column` replaces the results of `ALTER TABLE`. With
+        `is_replay`, a leader has already accepted the call."""
         self._repeated.clear()
-        self._is_replay = is_replay
+        self._add_column, self._is_replay = add_column, is_replay
         self.functions.begin(time, seed)
         self.rules.refused, self.rules.is_unlogged = "", not logged
         first = statements[0][0] if statements else None
@@ -325,13 +329,15 @@ class Statements:
         for number in range(1, len(statement)):
             parameters = statement[number]
             sql = known.sql if type(parameters) is dict or not parameters else known.for_sequence
-            rules.effects, rules.verb = effects, known.syntax.verb
+            rules.effects, rules.verb, rules.has_checked_rows = effects, known.syntax.verb, False
             cursor = db.execute(sql, parameters)
             changed, row_id = cursor.rowcount, cursor.lastrowid
             if cursor.description is not None:
                 columns, changed = [name for name, *_ in cursor.description], -1
                 rows = rows or EncodedRows(MAX_RESULT_BYTES)
                 rows.take(cursor)
+            if self._add_column is not None and known.syntax.verb == "ALTER":
+                columns = self._add_column.columns(sql, rules.has_checked_rows)
             if not is_write:
                 continue
             known.is_counted = changed >= 0

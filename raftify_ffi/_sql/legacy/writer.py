@@ -3,7 +3,8 @@
 Invariants:
 - Only committed entries are committed to the file, together with their index.
 - An entry has succeeded on the leader, so a failure to apply it is a local fault. A different result is not: it becomes
-  the entry's outcome, which the nodes compare (S17). Before either, `zeroed_changes.py` may explain the difference.
+  the entry's outcome, which the nodes compare (S17). Before either, `zeroed_changes.py` or `older_sqlite.py` may explain
+  the difference.
 - In format 2, a command that is not an `Entry` is rejected without running. Only a leader of an older release logs one.
 - Each write begins with the same state of the connection. A connection caches the schema and the planner's statistics,
   so it is replaced after every attempt to change them.
@@ -17,8 +18,9 @@ import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
+from itertools import product, starmap
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from ..._apply.faults import LocalFault, is_node_fault
 from ..._errors import Refused, WrongDirectory
@@ -33,6 +35,7 @@ from .checkpoints import Checkpoints
 from .commit_check import CommitCheck
 from .file import DatabaseFile, connect, used_bytes
 from .format1 import Format1
+from .older_sqlite import AddColumn, Quirks, drop_samples, has_samples
 from .plans import LOOP_TIME_LIMIT_S, limit_time
 from .statements import Statements
 from .zeroed_changes import Position, guesses
@@ -55,6 +58,16 @@ _RESULT_OF: Final = itemgetter(1)
 
 class ResultDiffers(Exception):
     """A write had another result on this node than on the leader."""
+
+
+class Guess(NamedTuple):
+    """How an entry's leader may have differed from this node."""
+
+    zeroed: Collection[Position] = ()
+    add_column: AddColumn | None = None
+
+
+_NO_GUESS: Final = Guess()
 
 
 class Writer:
@@ -87,6 +100,9 @@ class Writer:
         self._statements: Statements | None = None
         self._commit_check = CommitCheck(file.db, file.path)
         self._foreign_keys = True
+        #: The quirks that the next writes must have, and the connection's current ones.
+        self._quirks = self._connected_quirks = Quirks.NONE
+        self._drops_samples = False
         self._max_value_bytes = MAX_VALUE_BYTES
         #: Whether the open transaction has changes, and the entries and results that they amount to.
         self.is_dirty = False
@@ -96,6 +112,14 @@ class Writer:
         self._written: set[str] | None = set()
 
     # ---- the connection ----------------------------------------------------------------------------------------------
+
+    def use_version(self, version: int) -> None:
+        """Sets the store's version for the next writes."""
+        self._quirks = Quirks.of(self.file.sqlite_of(version))
+
+    @property
+    def _has_other_quirks(self) -> bool:
+        return self._quirks != self._connected_quirks
 
     def on_thread(self, work: Callable[[], T]) -> Awaitable[T]:
         """Runs work that uses the connection on a thread."""
@@ -107,7 +131,7 @@ class Writer:
         statements = self._statements
         if statements is None or statements.changed_schema or self.is_dirty or not self._foreign_keys:
             return None
-        if self._checkpoints.is_overdue or not all(map(statements.are_quick, commands)):
+        if self._checkpoints.is_overdue or self._has_other_quirks or not all(map(statements.are_quick, commands)):
             return None
         limit_time(self.file.db, time.monotonic() + LOOP_TIME_LIMIT_S)
         try:
@@ -126,7 +150,7 @@ class Writer:
     def begin(self, foreign_keys: bool) -> Statements:
         """Prepares the connection for writes. The open transaction must have no changes."""
         self._empty_log_if_overdue()
-        if self._statements is None or self._statements.changed_schema:
+        if self._statements is None or self._statements.changed_schema or self._has_other_quirks:
             self._reconnect()
             self._statements = Statements(self.file)
         if foreign_keys != self._foreign_keys:
@@ -154,6 +178,9 @@ class Writer:
 
     def _reconnect(self) -> None:
         self.file.reconnect()
+        self._connected_quirks = self._quirks
+        self._connected_quirks.configure(self.file.db)
+        self._drops_samples = Quirks.NO_SAMPLES in self._quirks and not has_samples(self.file.db)
         self._close_helpers()
         self._commit_check = CommitCheck(self.file.db, self.file.path)
         self._foreign_keys, self._max_value_bytes = True, MAX_VALUE_BYTES
@@ -184,6 +211,8 @@ class Writer:
 
     def _commit(self, applied: Applied) -> None:
         assert self._statements is not None
+        if self._drops_samples and self._statements.changed_schema:
+            drop_samples(self.file.db)
         self._commit_check.allow_commit()
         self.file.commit(applied.index, applied.version)
         self.is_dirty, self.prepared = False, []
@@ -223,6 +252,7 @@ class Writer:
 
     def apply(self, commands: Sequence[Command]) -> Outcomes | Awaitable[Outcomes]:
         """Applies a batch, and returns a function that gives the outcomes one by one."""
+        self.use_version(commands[0][1].version)
         outcomes: list[Outcome] = []
         try:
             if self._apply_on_loop(commands, outcomes):
@@ -257,6 +287,8 @@ class Writer:
                     if time.monotonic() > deadline:
                         return None
                     found.append(self.replay(statements, entry, command))
+                    if self._quirks and not isinstance(found[-1], bytes):
+                        return None  # `_replay_alone` may explain it
                 return found
 
             if (replayed := self.on_loop(decoded, replay)) is None:
@@ -307,9 +339,9 @@ class Writer:
 
     def _apply_format1(self, commands: Sequence[Command], outcomes: list[Outcome]) -> None:
         self._written = None
-        if self._format1 is None:
+        if self._format1 is None or self._has_other_quirks:
             self._reconnect()
-            self._format1 = Format1(self.file)
+            self._format1 = Format1(self.file, drops_samples=self._drops_samples)
         self._empty_log_if_overdue()
         with self._interruptible():
             for command, applied in commands:
@@ -327,25 +359,48 @@ class Writer:
                     outcomes += self._replay_alone(one)
 
     def _replay_alone(self, one: tuple[Entry, Applied]) -> list[Outcome]:
-        entry, applied = one
-        if found := self._commit_if_equal([one]):
+        if found := self._commit_if_explained(one):
             return found
-        for zeroed in guesses(entry, self.begin(entry.foreign_keys).schema_reads_changes):
-            if found := self._commit_if_equal([one], zeroed):
+
+        # During an upgrade of SQLite, a leader may have run the write with its newer one.
+        quirks = self._quirks
+        if quirks:
+            self._quirks = Quirks.NONE
+            try:
+                found = self._commit_if_explained(one)
+            finally:
+                self._quirks = quirks
+            if found:
                 return found
+
         found = self._replay_run([one])
-        self._commit(applied)
+        self._commit(one[1])
         return found
 
-    def _replay_run(self, run: list[tuple[Entry, Applied]], zeroed: Collection[Position] = ()) -> list[Outcome]:
+    def _commit_if_explained(self, one: tuple[Entry, Applied]) -> list[Outcome]:
+        """Commits an entry if it has the leader's results, as it is or with a guess."""
+        if found := self._commit_if_equal([one]):
+            return found
+
+        entry, _ = one
+        reads_changes = self.begin(entry.foreign_keys).schema_reads_changes
+        zeroed_guesses: list[Collection[Position]] = [(), *guesses(entry, reads_changes)]
+        add_column_guesses: list[AddColumn | None] = [*AddColumn.guesses(entry)] or [None]
+        for guess in starmap(Guess, product(zeroed_guesses, add_column_guesses)):
+            if guess != _NO_GUESS and (found := self._commit_if_equal([one], guess)):
+                return found
+        self.roll_back()
+        return []
+
+    def _replay_run(self, run: list[tuple[Entry, Applied]], guess: Guess = _NO_GUESS) -> list[Outcome]:
         statements = self.begin(run[0][0].foreign_keys)
         with self._interruptible():
-            return [self.replay(statements, entry, zeroed=zeroed) for entry, _ in run]
+            return [self.replay(statements, entry, guess=guess) for entry, _ in run]
 
-    def _commit_if_equal(self, run: list[tuple[Entry, Applied]], zeroed: Collection[Position] = ()) -> list[Outcome]:
+    def _commit_if_equal(self, run: list[tuple[Entry, Applied]], guess: Guess = _NO_GUESS) -> list[Outcome]:
         """Commits entries if they have the leader's results. Otherwise rolls them back, and returns no outcomes."""
         try:
-            found = self._replay_run(run, zeroed)
+            found = self._replay_run(run, guess)
             if all(isinstance(outcome, bytes) for outcome in found):
                 self._commit(run[-1][1])
                 return found
@@ -361,7 +416,7 @@ class Writer:
         entry: Entry,
         decoded: list[list[Any]] | None = None,
         *,
-        zeroed: Collection[Position] = (),
+        guess: Guess = _NO_GUESS,
     ) -> Outcome:
         """Runs an entry in the open transaction, and returns its outcome. `decoded` is its command, if that is quick."""
         self.limit_values(entry.max_value_bytes)
@@ -372,12 +427,19 @@ class Writer:
         )
         result, differs = b"", False
         positions: dict[int, set[int]] = {}
-        for number, position in zeroed:
+        for number, position in guess.zeroed:
             positions.setdefault(number, set()).add(position)
         for number, call in enumerate(entry.calls):
             try:
                 command = decoded or call.statements()
-                result = statements.run(command, call.time, call.seed, zeroed=positions.get(number, ()), is_replay=True)
+                result = statements.run(
+                    command,
+                    call.time,
+                    call.seed,
+                    zeroed=positions.get(number, ()),
+                    add_column=guess.add_column,
+                    is_replay=True,
+                )
                 differs |= call.fails
             except _STATEMENT_ERRORS as error:
                 if not call.fails or is_node_fault(error) or not self.file.db.in_transaction:

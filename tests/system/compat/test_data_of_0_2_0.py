@@ -121,11 +121,8 @@ def check_database(log_dir: Path, peers: dict[int, str], answers: Path, next_id:
 
 def test_an_sql_cluster_opens_intact(tmp_path: Path) -> None:
     with recorded(COMMIT, "sql", PORTS["sql"], tmp_path) as (directory, peers):
-        # Node 3 rebuilds its database from the snapshot and the log. Only the same SQLite is sure to replay a
-        # statement with the same result.
-        if load(directory / "expected.json")[0] == sqlite3.sqlite_version:
-            for file in directory.glob("logs/sql-3/data.db*"):
-                file.unlink()
+        for file in directory.glob("logs/sql-3/data.db*"):  # node 3 rebuilds it from its snapshot and its log
+            file.unlink()
         check_database(directory / "logs", peers, directory / "expected.json", next_id=18)
 
 

@@ -56,6 +56,17 @@ async def compare(paths: list[Path], between: Callable[[], object] = lambda: Non
     return await differences(*(SqlDigests(path).digest for path in paths), between=between)
 
 
+async def test_statistics_do_not_count_once_the_leader_has_changed_its_sqlite(copies: list[Path]) -> None:
+    run(copies[0], "ANALYZE users; ANALYZE files")
+    run(copies[1], "ANALYZE files; ANALYZE users")
+    assert await compare(copies) == ["table sqlite_stat1, rowid 1"]
+
+    digests = SqlDigests(copies[0], lambda: True).digest, SqlDigests(copies[1]).digest
+    assert await differences(*digests) == []
+    run(copies[1], "DELETE FROM users WHERE id = 7")
+    assert await differences(*digests) == ["table users, rowid 7"]
+
+
 async def test_the_page_layout_and_full_text_segments_do_not_count(copies: list[Path]) -> None:
     relayout = "PRAGMA journal_mode = DELETE; PRAGMA page_size = 1024; VACUUM; PRAGMA journal_mode = WAL"
     run(copies[1], f"INSERT INTO notes(notes) VALUES ('optimize'); {relayout}")
