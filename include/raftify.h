@@ -1655,7 +1655,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "cluster" is the random id that the cluster got when it was bootstrapped or restored.
  * "languages" is a string that is present if the members' state machines run in different languages.
  * "canary":{"label":"…", "index":7, "majority":[2,3], "healing":false} is present while the node is held
- * back because its state is invalid.
+ * back because its state is invalid. "outvoted":{"label":"…", "index":7, "majority":[2,3]} is present instead
+ * if the node is held back until a repair, because its state differs from that majority's.
  * "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
  * and "code_notice", "store_notice" and "store_alarm" are present if those settings are. Until a switch begins,
  * there are also "switch_blocker" and "switch_check_index", if the state machine makes checks for it: see
@@ -3031,7 +3032,7 @@ raftify_status raftify_client_acknowledge_replaced_states(struct raftify_client 
 
 /**
  * Returns the contents of the log in a data directory, as JSON: {"identity",
- * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "is_state_invalid",
+ * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "is_state_invalid", "is_outvoted",
  * "first_index", "last_index", "entries":[{"index","term","type","kind","time_us","proposer",
  * "session","size","data","context","description"}], "next_index"}. Bytes are in hexadecimal.
  * "description" says in words what one of the library's own entries does, and is otherwise null.

@@ -127,7 +127,7 @@ class NotLeader(RaftError):
     """The request needs the leader, but went to another node. `leader_id` and `leader_addr` identify the leader, if
     known.
 
-    A node that is held back because its new release has computed another state rejects all calls with this error.
+    A node that is held back because its state differs from the majority's rejects all calls with this error.
     """
 
 

@@ -10,7 +10,7 @@ use crate::panic::catch;
 use crate::pointer::{finish, hand_out_json, text};
 
 /// Returns the contents of the log in a data directory, as JSON: {"identity",
-/// "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "is_state_invalid",
+/// "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "is_state_invalid", "is_outvoted",
 /// "first_index", "last_index", "entries":[{"index","term","type","kind","time_us","proposer",
 /// "session","size","data","context","description"}], "next_index"}. Bytes are in hexadecimal.
 /// "description" says in words what one of the library's own entries does, and is otherwise null.

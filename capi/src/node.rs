@@ -278,7 +278,8 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "cluster" is the random id that the cluster got when it was bootstrapped or restored.
 /// "languages" is a string that is present if the members' state machines run in different languages.
 /// "canary":{"label":"…", "index":7, "majority":[2,3], "healing":false} is present while the node is held
-/// back because its state is invalid.
+/// back because its state is invalid. "outvoted":{"label":"…", "index":7, "majority":[2,3]} is present instead
+/// if the node is held back until a repair, because its state differs from that majority's.
 /// "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
 /// and "code_notice", "store_notice" and "store_alarm" are present if those settings are. Until a switch begins,
 /// there are also "switch_blocker" and "switch_check_index", if the state machine makes checks for it: see

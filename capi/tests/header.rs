@@ -284,6 +284,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         failing_tasks: vec![Default::default()],
         other_code: [(2, String::new())].into(),
         canary: Some(raftify_engine::releases::CanaryStatus { difference: Default::default(), healing: false }),
+        outvoted: Some(Default::default()),
         verification: Some(VerificationStatus {
             running: Some(PassProgress { started_index: 1, slices: 1, progress: 0.5 }),
             last: Some(Default::default()),

@@ -26,13 +26,13 @@ fn profile(nodes: u64) -> Profile {
     profile
 }
 
-fn started(seed: u64, profile: Profile) -> World {
+pub fn started(seed: u64, profile: Profile) -> World {
     let mut world = World::scripted(seed, profile);
     write(&mut world);
     world
 }
 
-fn status(world: &World, id: u64) -> Status {
+pub fn status(world: &World, id: u64) -> Status {
     world.hosts[&id].life.as_ref().unwrap().core.status()
 }
 
@@ -40,16 +40,16 @@ fn held_back(world: &World) -> Vec<u64> {
     world.alive().into_iter().filter(|id| world.is_invalid(*id)).collect()
 }
 
-fn tainted(world: &World) -> Vec<u64> {
+pub fn tainted(world: &World) -> Vec<u64> {
     world.alive().into_iter().filter(|id| world.hosts[id].life.as_ref().unwrap().machine.taint != 0).collect()
 }
 
-fn has_alarm(world: &World) -> bool {
+pub fn has_alarm(world: &World) -> bool {
     let cores = world.hosts.values().filter_map(|host| Some(&host.life.as_ref()?.core));
     cores.filter_map(|core| core.cluster().checks.as_ref()).any(|checks| !checks.differences.is_empty())
 }
 
-fn request(world: &mut World, id: u64, request: Request) -> Result<(), raftify_core::Error> {
+pub fn request(world: &mut World, id: u64, request: Request) -> Result<(), raftify_core::Error> {
     let op = if matches!(request, Request::Admin(_)) { Op::Version } else { Op::Other };
     let token = world.ask(id, op, request, Some(10 * SECOND)).unwrap();
     world.outcome(token).map(drop)
@@ -69,7 +69,7 @@ fn deploy(world: &mut World, id: u64, release: u64) {
 }
 
 /// Commits some commands, and leaves time to compare the states.
-fn write(world: &mut World) {
+pub fn write(world: &mut World) {
     let leader = world.settle();
     world.done(leader, 3);
     world.run_for(2 * SECOND);
@@ -85,7 +85,8 @@ fn with_canary(profile: Profile) -> World {
 
 fn becomes_right(world: &mut World) -> bool {
     world.run_until_so(SOON, |w| {
-        w.settled().is_some() && held_back(w).is_empty() && tainted(w).is_empty() && !has_alarm(w)
+        let all_serve = held_back(w).is_empty() && w.outvoted().is_empty();
+        w.settled().is_some() && all_serve && tainted(w).is_empty() && !has_alarm(w)
     })
 }
 
@@ -145,7 +146,7 @@ fn after_uncompared(releases: &[u64]) -> World {
     world
 }
 
-fn verify(world: &mut World) {
+pub fn verify(world: &mut World) {
     request(world, 2, Request::Admin(AdminCommand::Verify)).unwrap();
     world.run_for(3 * SECOND);
 }
@@ -256,24 +257,24 @@ fn s48_the_last_old_node_heals_the_canary_and_then_the_next_upgraded_node() {
 }
 
 #[test]
-fn s48_neither_the_old_minority_nor_a_rolled_back_node_is_held_back() {
+fn s48_the_old_minority_and_a_rolled_back_node_are_outvoted_and_no_canaries() {
     for deploys in [&[(1, HARMFUL), (2, HARMFUL)][..], &[(1, HARMFUL), (2, HARMFUL), (3, HARMFUL), (3, OLD)]] {
         let mut world = started(1, profile(3));
         deploys.iter().for_each(|(id, release)| deploy(&mut world, *id, *release));
         write(&mut world);
-        assert!(has_alarm(&world) && held_back(&world).is_empty());
+        assert_eq!((held_back(&world), world.outvoted()), (vec![], vec![3]));
     }
 }
 
 #[test]
-fn s48_a_node_that_differed_before_its_upgrade_is_not_held_back() {
+fn s48_a_node_that_differed_before_its_upgrade_is_no_canary() {
     let mut world = started(1, profile(3));
     world.perform(Act::Corrupt { node: 1 });
     write(&mut world);
     for _ in 0..2 {
         deploy(&mut world, 1, HARMLESS);
         write(&mut world);
-        assert!(has_alarm(&world) && held_back(&world).is_empty());
+        assert_eq!((held_back(&world), world.outvoted()), (vec![], vec![1]));
     }
 }
 
@@ -344,9 +345,10 @@ fn s22_no_version_is_activated_during_an_alarm_unless_it_is_forced() {
     write(&mut world);
     request(&mut world, 1, Request::Snapshot).unwrap();
     (1..=3).for_each(|id| world.deploy(id, vec![1, 2], MILLI));
+    world.run_for(2 * SECOND);
     write(&mut world);
 
-    let follower = world.others(world.leader().unwrap())[0];
+    let follower = world.others(world.leader().unwrap()).into_iter().find(|id| *id != 1).unwrap();
     let error = request(&mut world, follower, Request::Admin(AdminCommand::SetVersion(2))).unwrap_err();
     assert!(error.message.contains("states differ in taint"), "{error}");
     assert_eq!(status(&world, follower).versions.unwrap().in_force, 1);
@@ -399,7 +401,7 @@ fn roll_out(seed: u64) {
             _ => drop(world.propose(node, timeout)),
         }
         world.run_for(rng.range(0, 200 * MILLI));
-        let harmed = [held_back(&world), tainted(&world)].concat();
+        let harmed = [held_back(&world), world.outvoted(), tainted(&world)].concat();
         assert!(harmed.iter().all(|id| rollout != Rollout::Harmless && is_upgraded(id)), "{harmed:?} are harmed");
         for id in held_back(&world).into_iter().filter(|_| rollout == Rollout::Careful) {
             let is_blamed = blames_only_its_release(&world, id);
@@ -415,14 +417,14 @@ fn roll_out(seed: u64) {
         }
         // A node that was upgraded while an alarm listed it outside a majority needs a repair.
         let was_disputed = |id: &u64| world.hosts[id].disk.synced.identity.releases.has_unrelated_difference;
-        let left = tainted(&world);
+        let left = [tainted(&world), world.outvoted()].concat();
         assert!(!left.is_empty() && left.iter().all(was_disputed), "{left:?} are tainted{}", world.describe());
     }
     let is_repaired = (0..5).any(|_| {
         let leader = world.settle();
         world.ask_repair(leader, leader);
         world.run_for(5 * SECOND);
-        held_back(&world).is_empty() && !has_alarm(&world)
+        held_back(&world).is_empty() && world.outvoted().is_empty() && !has_alarm(&world)
     });
     assert!(is_repaired, "{}", world.describe());
     finish(&mut world);

@@ -25,6 +25,7 @@ mod fragments;
 mod healthy;
 #[cfg(feature = "known-bugs")]
 mod known_bugs;
+mod outvoted;
 mod overload;
 mod resend_order;
 mod resets;

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
-from typing import Literal
+from typing import Final, Literal
 
 from .._calls.caller import caller_of
 from .._client.client import RaftServiceClient
 from .._client.client_caller import ClientCaller
-from .._errors import ClusterMismatch, HistoryLost, InvalidArgument, NotLeader, Overloaded, SnapshotFailed
+from .._errors import ClusterMismatch, HistoryLost, InvalidArgument, NotLeader, Overloaded, RaftError, SnapshotFailed
 from .._ffi.chunks import Chunk, read_chunks
 from .._ffi.client import NativeClient
 from .._model.credentials import Credentials
+
+_STATUS_TIMEOUT_S: Final = 5.0
 
 
 async def read_log(client: RaftServiceClient, first_index: int, timeout: float | None = None) -> Chunk:
@@ -32,6 +36,7 @@ class ClusterLog:
     """Reads the committed log from any member. `addrs` names some members, and its client finds the others."""
 
     def __init__(self, addrs: Sequence[str], credentials: Credentials) -> None:
+        self._addrs = addrs
         self._credentials = credentials
         #: The client for the log and the base backups. It is replaced only if the cluster is.
         self._client = RaftServiceClient.connect(*addrs, **credentials.arguments())
@@ -71,22 +76,43 @@ class ClusterLog:
         return "same"
 
     async def backup(self, path: str) -> None:
-        """Writes a backup from any member that provides one."""
+        """Writes a backup from any member that provides one, and is not outvoted."""
+        stand_ins = await self._stand_ins()
+        if not stand_ins:
+            with suppress(NotLeader, Overloaded, SnapshotFailed):
+                await self._client.backup(path)
+                return
+
+        # While the members' states differ, a client takes backups only from the addresses that it was given.
+        client = self._client_of_all_members(*stand_ins)
         try:
-            await self._client.backup(path)
-        except (NotLeader, Overloaded, SnapshotFailed):
-            # While the members' states differ, a client takes backups only from the addresses that it was given.
-            client = self._client_of_all_members()
-            try:
-                await client.backup(path)
-            finally:
-                await _close(client)
+            await client.backup(path)
+        finally:
+            await _close(client)
+
+    async def _stand_ins(self) -> list[str]:
+        """Returns the other members' addresses if `addrs` names only an outvoted node, which would send its state."""
+        if len(set(self._addrs)) > 1:
+            return []
+
+        client = RaftServiceClient.connect(*self._addrs, **self._credentials.arguments())
+        try:
+            status = json.loads(await client.debug_node(timeout=_STATUS_TIMEOUT_S))
+        except RaftError:
+            return []
+        finally:
+            await _close(client)
+
+        if "outvoted" not in status:
+            return []
+        return [peer["addr"] for peer in status["peers"].values() if peer["addr"]]
 
     async def close(self) -> None:
         await _close(self._client)
 
-    def _client_of_all_members(self) -> RaftServiceClient:
-        return RaftServiceClient.connect(*caller_of(self._client).known_addrs(), **self._credentials.arguments())
+    def _client_of_all_members(self, *more_addrs: str) -> RaftServiceClient:
+        addrs = dict.fromkeys([*caller_of(self._client).known_addrs(), *more_addrs])
+        return RaftServiceClient.connect(*addrs, **self._credentials.arguments())
 
 
 async def _close(client: RaftServiceClient) -> None:

@@ -276,6 +276,7 @@ class RaftServiceClient:
         """Writes a backup of the cluster to a new file, and returns its details.
 
         The backup comes from the first member that replies, and contains every write acknowledged before this call.
+        A node that the majority has outvoted provides one only if its address is the client's only one.
 
         Args:
             path: The file to create. Its name ends in `.part` until it is complete and verified.

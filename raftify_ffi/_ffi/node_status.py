@@ -78,6 +78,8 @@ class NativeStatus(Struct):
     other_code: dict[int, str] = {}
     #: Set while the node is held back because its state is invalid.
     canary: dict[str, object] | None = None
+    #: Set instead if the node is held back until a repair.
+    outvoted: dict[str, object] | None = None
 
 
 class Replacement(Struct, frozen=True):

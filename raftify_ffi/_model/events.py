@@ -172,10 +172,10 @@ class VersionChanged(Event):
 
 @dataclass(frozen=True)
 class HeldBack(Event):
-    """This node's application does not support the active version of the store, or its new release has computed
-    another state than the majority.
+    """This node's application does not support the active version of the store, or its state differs from that of an
+    agreeing majority.
 
-    The node keeps storing entries and voting, but stops applying them. `reason` says what to run instead.
+    The node keeps storing entries and voting, but serves no calls. `reason` says what to do.
     """
 
     version: int
@@ -195,7 +195,8 @@ class NodeDiverged(Event):
 
 @dataclass(frozen=True)
 class StatesDiffer(Event):
-    """The members' states differ in the part named `label`. All nodes keep running.
+    """The members' states differ in the part named `label`. All nodes keep running, but one that differs from an
+    agreeing majority is held back.
 
     `groups` holds the node ids, grouped by equal content. See `Status.verification` for all known differences.
     """

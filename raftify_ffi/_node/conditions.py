@@ -70,7 +70,7 @@ async def _wait_until_ready(caller: NodeCaller, node: RunningNode, limit: float 
             if not node.is_ready():  # the node's own check began earlier, and may have ended meanwhile
                 raise not_ready_error(node, limit, error) from error
         except NotLeader as error:
-            # Only a canary rejects a read like this. It stays up, because it votes, and may be healed (S48).
+            # Only a node whose state differs rejects a read like this. It stays up, because it votes, and may be repaired.
             await asyncio.sleep(caller.poll_interval(remaining(limit, begun)))
             if remaining(limit, begun) == 0:
                 raise not_ready_error(node, limit, RaftTimeout(str(error))) from error
@@ -83,7 +83,7 @@ async def _wait_until_ready(caller: NodeCaller, node: RunningNode, limit: float 
 def not_ready_error(node: RunningNode, limit: float | None, error: RaftTimeout) -> RaftTimeout:
     """Returns the error for a node that was not ready in time, including its progress."""
     status = node.status()
-    if node.has_invalid_state():
+    if node.withholds_state():
         next_step = str(status.error)
     elif status.applied_index < status.commit_index:
         next_step = "it is still catching up; use a longer timeout, or timeout=None to wait indefinitely"

@@ -583,13 +583,13 @@ class Raft(Generic[S]):
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.
-            NotLeader: The node's state is invalid, or it has yet to check a new release's replay.
+            NotLeader: The node is held back because its state differs, or it has yet to check a new release's replay.
             Closed: The node has stopped in the middle of an activation.
         """
         node = self._caller.node()
         if asyncio.get_running_loop() is not node.home:
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
-        if node.was_held_back and node.has_invalid_state():
+        if node.was_held_back and node.withholds_state():
             raise NotLeader(f"{node.name} cannot serve requests: {node.status().error}", retryable=True)
         if self._lifecycle is not None:
             self._lifecycle.host.services.check_stale_read()

@@ -206,7 +206,15 @@ class RunningNode:
         self.caught_up = True
 
     def is_ready(self) -> bool:
-        return self.caught_up and not self.has_invalid_state()
+        return self.caught_up and not self.withholds_state()
+
+    def withholds_state(self) -> bool:
+        """Returns whether the node is outvoted (S25), or held back as a canary (S48)."""
+        try:
+            status = self.native.status()
+        except RaftError:  # it has stopped
+            return False
+        return status.outvoted is not None or status.canary is not None
 
     def has_invalid_state(self) -> bool:
         """Returns whether the node is held back as a canary (S48)."""

@@ -34,7 +34,7 @@ async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit:
         if await caller.initial_state_needs_activation(remaining(limit, begun)):
             return remaining(limit, begun)  # no format precedes that state
     except NotLeader:
-        pass  # the wait for readiness handles a canary
+        pass  # the wait for readiness handles a node whose state differs
     except Closed as error:
         # That wait also explains a stopped node, but would not say that another member can take the call.
         if error.retryable:

@@ -17,7 +17,7 @@ import click
 from .._errors import FormatTooNew, InvalidConfig, RaftError
 from .._model.status import SnapshotInfo
 from .._replicated.api.stored import head_of
-from . import _arguments, _backup_streams, _cluster, _options, _persisted, _progress, _render
+from . import _arguments, _backup_streams, _cluster, _node_backups, _options, _persisted, _progress, _render
 from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
 from ._import import parse_peers
 from ._temporary import temporary_directory
@@ -96,8 +96,8 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
     """Write a backup of the running cluster to FILE. It contains the state, the client sessions, the versions and
     the members, and includes every command that was acknowledged earlier.
 
-    The backup comes from the first member that answers. FILE must not exist yet, and is only created once the backup
-    is complete and verified.
+    The backup comes from the first member that answers, and from an outvoted one only if you name no other. FILE must
+    not exist yet, and is only created once the backup is complete and verified.
 
     If FILE is -, the backup is verified in a temporary file (in TMPDIR) and then written to stdout.
     """
@@ -108,10 +108,9 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
             return f"saving: {_render.size_text(size)} received" if size else "saving: waiting for a snapshot"
 
         with _progress.polled(received):
-            return _cluster.change(
-                addr, timeout or _CONNECT_TIMEOUT_S, lambda client: client.backup(path, timeout=timeout)
-            )
+            return _node_backups.download(addr, path, timeout or _CONNECT_TIMEOUT_S, timeout)
 
+    _node_backups.warn_if_outvoted(addr, timeout or _CONNECT_TIMEOUT_S)
     if file == "-":
         _backup_streams.write_to_stdout(save)
         return
@@ -318,6 +317,7 @@ def _recover(
     newest = newest_of(found)
     left_out = "" if skip is None else command_at(skip, newest, found)
     others = len(directories) - 1
+    _check_outvoted(newest, others)
     if not yes:
         for directory, one in found.items():
             state = contents(one) if "index" in one else "; ".join(one["problems"])
@@ -355,6 +355,24 @@ def _recover(
 def _recoverable_part(found: dict[str, Any]) -> dict[str, Any]:
     """Describes an incomplete directory by the part of it that can be recovered."""
     return {**found, **found.get("recoverable", {})}
+
+
+def _check_outvoted(directory: str, others: int) -> None:
+    """Only the operator may choose a state that the majority has outvoted."""
+    from .._ffi.offline import inspect
+
+    try:
+        if not inspect(Path(directory), limit=0)["is_outvoted"]:
+            return
+    except RaftError:
+        return  # a damaged directory gets its own warning
+
+    if others:
+        raise CliError(
+            f"{directory} has the newest log, but the majority had outvoted its state. Leave it out to recover the "
+            "majority's state, which may lack the newest writes. To keep its state, pass only this directory"
+        )
+    _render.paragraph(f"Warning: the majority had outvoted the state in {directory}.", err=True)
 
 
 def _incomplete_warning(directory: str, found: Mapping[str, Any]) -> str:

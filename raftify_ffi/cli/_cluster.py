@@ -138,12 +138,17 @@ async def first_alive(addrs: Sequence[str], timeout: float) -> list[str]:
 
 
 @asynccontextmanager
-async def connected(addrs: Sequence[str], timeout: float, *, session: bool = False) -> AsyncIterator[RaftServiceClient]:
+async def connected(
+    addrs: Sequence[str], timeout: float, *, session: bool = False, keep_failed: bool = False
+) -> AsyncIterator[RaftServiceClient]:
+    """With `keep_failed`, the client also gets the addresses that could not be reached, as its last ones."""
     alive = await first_alive(addrs, timeout)
+    failed = [addr for addr in addrs if keep_failed and addr not in alive]
     from .._calls.caller import caller_of
     from .._client.client import RaftServiceClient
 
-    async with RaftServiceClient.connect(*alive, session=session, **chosen_credentials().arguments()) as client:
+    credentials = chosen_credentials().arguments()
+    async with RaftServiceClient.connect(*alive, *failed, session=session, **credentials) as client:
         caller_of(client).is_stale = _endpoints.reads_stale()
         yield client
 

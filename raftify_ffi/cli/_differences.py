@@ -50,13 +50,18 @@ def replaced(statuses: Iterable[NodeStatus]) -> list[str]:
     ]
 
 
-def held_back(statuses: Iterable[NodeStatus]) -> dict[int, str]:
+def _describe_hold(status: NodeStatus) -> str:
+    return f"node {status.node_id} is held back: {escape(status.error or '')}"
+
+
+def canaries(statuses: Iterable[NodeStatus]) -> dict[int, str]:
     """Describes the nodes whose state is invalid, with their ways out."""
-    return {
-        status.node_id: f"node {status.node_id} is held back: {escape(status.error or '')}"
-        for status in statuses
-        if status.canary
-    }
+    return {status.node_id: _describe_hold(status) for status in statuses if status.canary}
+
+
+def outvoted(statuses: Iterable[NodeStatus]) -> dict[int, str]:
+    """Describes the nodes that are held back until a repair."""
+    return {status.node_id: _describe_hold(status) for status in statuses if status.outvoted}
 
 
 def failed_repairs(statuses: Iterable[NodeStatus]) -> list[str]:

@@ -37,6 +37,8 @@ class NodeStatus(Status):
     switch_check_index: int | None = None
     #: Set while the node is held back because its state is invalid.
     canary: dict[str, Any] | None = None
+    #: Set instead if the node is held back until a repair.
+    outvoted: dict[str, Any] | None = None
     #: None without TLS, and on a node of 0.8.0 or earlier.
     certificate_path: CertificatePath | None = None
     #: The status as the node sent it, including unknown fields. It is only for output.

@@ -478,9 +478,9 @@ class View:
         notices = (status.store_notice for status in self.statuses if status.store_alarm is None)
         found = [Advice(notice, ()) for notice in dict.fromkeys(notices) if notice]
         found += [Advice(f"warning: {text}", ()) for text in self.switch_blockers()]
-        held_back = _differences.held_back(self.statuses)
-        found += [Advice(text, ()) for text in held_back.values()]
-        if _differences.known(newest) and not held_back:
+        canaries, outvoted = _differences.canaries(self.statuses), _differences.outvoted(self.statuses)
+        found += [Advice(text, ()) for text in (canaries | outvoted).values()]
+        if _differences.known(newest) and not canaries:
             found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest.addr),)))
         if _differences.replaced(self.statuses):
             found.append(Advice(_differences.ACKNOWLEDGE_ADVICE, (f"raftify_cli acknowledge {newest.addr}",)))

@@ -16,7 +16,7 @@ from .._ffi.offline import extract_state
 from .._replicated.api.admin import IndexInfo, Listing, Page, TableAdmin
 from .._replicated.api.inspection import RecordedState, Row, StoredField, StoredState, recorded_state
 from .._util.cancel_scope import cancel_all
-from . import _backup_streams, _cluster, _persisted, _progress, _render, _table_arguments
+from . import _backup_streams, _cluster, _node_backups, _persisted, _progress, _render, _table_arguments
 from ._exit import CliError, ExitCode, InvalidUsage, failing_at_broken_pipe
 from ._temporary import temporary_directory
 
@@ -147,16 +147,17 @@ class ClusterSource(Source):
 
 @contextmanager
 def opened(source: str, timeout: float, snapshot_only: bool, name: str | None = None) -> Iterator[Source]:
-    """Opens SOURCE. If a node cannot answer for the field `name`, it reads a temporary backup instead."""
+    """Opens SOURCE. If the node is outvoted, or cannot answer for the field `name`, it reads a temporary backup instead."""
     if (path := _offline_path(source, snapshot_only)) is not None:
         with _stored(path, snapshot_only) as stored:
             yield stored
         return
 
-    with connected(source, timeout) as cluster:
-        if name is None or cluster.is_readable(cluster.field(name)):
-            yield cluster
-            return
+    if not _node_backups.warn_if_outvoted(source, timeout):
+        with connected(source, timeout) as cluster:
+            if name is None or cluster.is_readable(cluster.field(name)):
+                yield cluster
+                return
     with _new_backup(source, timeout) as stored:
         yield stored
 
@@ -165,7 +166,8 @@ def opened(source: str, timeout: float, snapshot_only: bool, name: str | None = 
 def consistent(source: str, timeout: float, snapshot_only: bool, names: Sequence[str]) -> Iterator[StoredSource]:
     """Opens SOURCE as one state that does not change. For a cluster, that is a temporary backup."""
     path = _offline_path(source, snapshot_only)
-    if path is None and names:
+    is_outvoted = path is None and _node_backups.warn_if_outvoted(source, timeout)
+    if path is None and names and not is_outvoted:
         with connected(source, timeout) as cluster:  # a backup takes long, so find a wrong name first
             for name in names:
                 cluster.field(name)
@@ -237,7 +239,7 @@ def _new_backup(addr: str, timeout: float) -> Iterator[StoredSource]:
                 return f"taking a backup: {_render.size_text(size)} received"
 
             with _progress.polled(received):
-                _cluster.change(addr, timeout, lambda client: client.backup(backup, timeout=None))
+                _node_backups.download(addr, backup, timeout, None)
             state = _read_backup(backup, f"the cluster at {addr}", stack)
         yield StoredSource(state)
 

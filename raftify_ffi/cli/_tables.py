@@ -284,7 +284,8 @@ class _IndexLookup:
     def __init__(self, state: Source, table: StoredField, names: str) -> None:
         if not isinstance(state, ClusterSource):
             raise InvalidUsage(
-                "--index needs a running datastore, because indexes are not stored; filter the output of `table export`"
+                "--index needs a running datastore, on a node that is not outvoted, because indexes are not stored; "
+                "filter the output of `table export`"
             )
         self._cluster, self._table = state, table
         self._index = self._find(state.summary(table).indexes, [name.strip() for name in names.split(",")])

@@ -88,15 +88,18 @@ def verify(addr: str, timeout: float, output: str) -> None:
             _render.line(text)
         if result.last and not differences and len(result.last.compared) > 1:
             _render.line(f"the states of {_differences.nodes(result.last.compared)} are equal")
-    if differences or skipped:
-        held_back = _differences.held_back(_status.view_of(addr, timeout).statuses)
-        if held_back:
-            raise CliError(". ".join(held_back.values()), ExitCode.UNHEALTHY)
+    if not differences and not skipped:
+        return
+
+    statuses = _status.view_of(addr, timeout).statuses
+    canaries, outvoted = _differences.canaries(statuses), _differences.outvoted(statuses)
+    if canaries or (outvoted and not differences):
+        raise CliError(". ".join((canaries | outvoted).values()), ExitCode.UNHEALTHY)
     if differences:
+        held = f", and the majority has outvoted {_differences.nodes(sorted(outvoted))}" if outvoted else ""
         command = _differences.repair_command(newest.addr)
-        raise CliError(f"the members' states differ. {_differences.REPAIR_ADVICE}: {command}", ExitCode.UNHEALTHY)
-    if skipped:
-        raise CliError(f"{skipped[0]}; run verify again once it is available", ExitCode.UNHEALTHY)
+        raise CliError(f"the members' states differ{held}. {_differences.REPAIR_ADVICE}: {command}", ExitCode.UNHEALTHY)
+    raise CliError(f"{skipped[0]}; run verify again once it is available", ExitCode.UNHEALTHY)
 
 
 @click.command(short_help="Replace every member's state with that of one node.")
@@ -117,19 +120,22 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     members = newest.members
     if source not in members:
         raise InvalidUsage(f"node {source} is not a member; --from must name one of {_differences.nodes(members)}")
-    if members == [source]:
+    is_outvoted = source in _differences.outvoted(view.statuses)
+    if members == [source] and not is_outvoted:
         raise InvalidUsage(f"node {source} is the only member, so there is nothing to repair")
     source_addr = next((status.addr for status in view.statuses if status.node_id == source), None)
     if source_addr is None:
         raise CliError(f"node {source} does not answer; start it, or choose another node", ExitCode.NO_CONNECTION)
     others = [node for node in members if node != source]
-    is_invalid = source in _differences.held_back(view.statuses)
+    is_invalid = source in _differences.canaries(view.statuses)
     if is_invalid:
         _render.line(f"warning: a new release has made the state of node {source} differ from the majority's", err=True)
-    if not yes:
+    if is_outvoted:
+        _render.line(f"warning: the majority has outvoted the state of node {source}", err=True)
+    if others and not yes:
         _confirm(newest, source, others)
-    # A source that cannot take a snapshot would pause the whole cluster, so find that out first. One that is held
-    # back, or waits for an earlier repair, takes none until this repair has begun.
+    # A source that cannot take a snapshot would pause the whole cluster, so find that out first. A canary, or a
+    # node that waits for an earlier repair, takes none until this repair has begun.
     source_status = asyncio.run(node_status(source_addr, timeout))
     if not is_invalid and not source_status.is_in_repair:
         asyncio.run(_stalls.wait_until_caught_up(source_addr, source_status, timeout))

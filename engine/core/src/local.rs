@@ -60,6 +60,11 @@ impl Local {
         self.identity.releases.is_invalid()
     }
 
+    /// Whether this node must neither serve nor send its state, because that is invalid or outvoted (S25, state digests).
+    pub(crate) fn withholds_state(&self) -> bool {
+        self.identity.releases.withholds_state()
+    }
+
     /// The state before this index is neither served nor stored (S47, checked replay).
     pub(crate) fn replay_check_index(&self, last_index: u64) -> u64 {
         self.config.code_checked_at.min(last_index)

@@ -40,7 +40,7 @@ pub(crate) struct Program {
     stops_at: Option<u64>,
     /// The reason why it cannot.
     held: Option<String>,
-    /// Why the node is held back although it may support the version (S48, canary).
+    /// Why the node is held back although it may support the version (S25, state digests; S48, canary).
     invalid_state: Option<String>,
     /// Whether another node has announced versions. If so, a node whose application declares none announces
     /// the first version. Otherwise its handshake would look like that of an older release.
@@ -140,8 +140,7 @@ fn check_change(local: &Local, peers: &PeerTable, number: u32) -> Result<Machine
 pub(crate) fn check_no_alarm(local: &Local, peers: &PeerTable, number: u32) -> Result<()> {
     let is_next = number == local.cluster.machine_version().number.saturating_add(1);
     let first = local.cluster.checks.as_ref().and_then(|checks| checks.differences.first());
-    let is_invalid =
-        |id: &NodeId| if *id == local.id { local.has_invalid_state() } else { peers.has_invalid_state(*id) };
+    let is_invalid = |id: &NodeId| if *id == local.id { local.withholds_state() } else { peers.has_invalid_state(*id) };
     let alarm = match (first, local.cluster.member_ids().find(is_invalid)) {
         _ if !is_next || number == local.config.switch_version => return Ok(()),
         (Some(difference), _) => format!("the members' states differ in {}", difference.label),
@@ -240,7 +239,7 @@ impl Program {
         self.held.as_ref().or(self.invalid_state.as_ref())
     }
 
-    /// Holds this node back for this reason, or ends that (S48, canary).
+    /// Holds this node back for this reason, or ends that.
     pub(crate) fn set_invalid_state(
         &mut self,
         local: &Local,

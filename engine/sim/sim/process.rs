@@ -262,7 +262,7 @@ impl World {
         life.core.begin_turn(now, wall);
         life.core.expire();
         let voters = voters_of(&life.core);
-        let was_invalid = life.core.has_invalid_state();
+        let (was_invalid, was_withheld) = (life.core.has_invalid_state(), life.core.withholds_state());
         let actions = life.core.poll();
         let format = life.core.cluster().format().number;
         let positions = life.core.positions();
@@ -279,6 +279,9 @@ impl World {
         }
         if positions.leader == at.0 && !prepares {
             self.oracle.unprepared_terms.insert(positions.term);
+        }
+        if was_withheld && self.withholds_state(at.0) {
+            self.check_withholding_node(at.0, &actions);
         }
         if was_invalid && self.is_invalid(at.0) {
             self.check_invalid_node(at.0, &actions);

@@ -201,6 +201,7 @@ pub fn finish(world: &mut World) {
         if done(write) && done(read) {
             served.push(id);
         } else {
+            world.repair_outvoted(&members);
             // A repair, or the removal of its source, may have been committed only now.
             world.finish_repairs(limit);
         }

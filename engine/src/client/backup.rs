@@ -16,7 +16,7 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, SnapshotInfo, Timeout};
 use crate::snapshots::BackupFile;
 use crate::sys::locks::lock;
-use crate::transport::rpc::backup::{NoBackup, fetch};
+use crate::transport::rpc::backup::{BackupAsk, NoBackup, fetch};
 use crate::transport::rpc::log_stream::LogStream;
 
 /// A request that has a connection of its own.
@@ -160,8 +160,10 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Opti
                 false => gone_silent(cluster, addr).await,
             }
         };
+        let names_node = matches!(&cluster.members.configured[..], [only] if only == addr);
+        let asked = BackupAsk::new(limit, prefers_stream, names_node);
         let fetched = match cluster.connect_apart(addr).await {
-            Ok(channel) => fetch(&cluster.client, addr, channel, limit, prefers_stream, file, gone).await,
+            Ok(channel) => fetch(&cluster.client, addr, channel, asked, file, gone).await,
             Err(error) => Err(NoBackup::There(error)),
         };
         match fetched {

@@ -68,7 +68,7 @@ impl Finding {
     pub(super) fn reports_different_states(&self) -> bool {
         let Some(status) = &self.status else { return false };
         let has_alarm = status.verification.as_ref().is_some_and(|found| !found.differences.is_empty());
-        has_alarm || status.canary.is_some()
+        has_alarm || status.canary.is_some() || status.outvoted.is_some()
     }
 
     /// Returns the address of the node's leader.

@@ -38,6 +38,7 @@ const MAX_DATA: u64 = 64 << 20;
 /// - `membership {index, voters, learners, members {id: addr}}`
 /// - `version_hash`: the hash of the active state machine version in hex, or 0 if it has none
 /// - `is_state_invalid`: whether the node is held back as a canary (S48, canary)
+/// - `is_outvoted`: whether the node is held back until a repair (S25, state digests)
 /// - `first_index` and `last_index`
 /// - `entries`, each `{index, term, type, kind, time_us, proposer, session, size, data, context, description}`,
 ///   with bytes in hex. See [`entry_json`].
@@ -72,6 +73,7 @@ pub fn inspect(directory: &Path, from: u64, limit: u64) -> Result<Json> {
         "membership": membership_json(cluster.index, &cluster.cluster),
         "version_hash": format!("{:016x}", cluster.cluster.machine_version().hash),
         "is_state_invalid": identity.releases.is_invalid(),
+        "is_outvoted": identity.releases.outvoted.is_some(),
         "first_index": first_index,
         "last_index": last,
         "entries": entries,

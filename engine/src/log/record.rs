@@ -351,7 +351,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
         peers: identity.past.peers.clone(),
         archive_position: identity.archive_position,
         backoff: Some(identity.backoff).filter(|levels| levels.revision > 0),
-        releases: Some(identity.releases.clone()).filter(|record| !record.order.is_empty()),
+        releases: Some(identity.releases.clone()).filter(|record| *record != ReleaseRecord::default()),
     };
     seal(&Meta::Identity.key(), &body)
 }

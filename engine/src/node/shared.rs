@@ -54,6 +54,7 @@ impl NodeShared {
             switch_check_index: None,
             other_code: Default::default(),
             canary: None,
+            outvoted: None,
             verification: None,
             repair: None,
             release: None,

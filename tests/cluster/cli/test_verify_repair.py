@@ -124,7 +124,7 @@ async def test_a_database_diverges_and_is_repaired(tmp_path: Path) -> None:
 async def test_databases_that_a_diverged_leader_replaces_are_saved_and_reported_until_acknowledged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with LoopCluster(stores(tmp_path), tmp_path, trailing_entries=0) as cluster:
+    async with LoopCluster(stores(tmp_path), tmp_path, trailing_entries=0, verify_interval=0) as cluster:
         leader, followers = cluster.leader, cluster.followers
         addr, db = cluster.addrs[leader.id], SqliteStore.on(leader.raft)
         await db.execute("CREATE TABLE stock (item TEXT)")
@@ -138,9 +138,11 @@ async def test_databases_that_a_diverged_leader_replaces_are_saved_and_reported_
         await cluster.settle()
         await cluster.transfer(leader)
         db = SqliteStore.on(leader.raft)
+        await followers[0].stop()  # so that no majority outvotes the leader
         assert (await leader.raft.verify()).differences
         for node in followers:
-            await node.stop()
+            if node.is_running:
+                await node.stop()
             await db.execute("INSERT INTO stock VALUES ('a table')")
             await leader.raft.snapshot()
             await node.start()

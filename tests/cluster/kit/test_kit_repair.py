@@ -18,7 +18,7 @@ SOURCE, DIVERGED = 1, 3
 
 @pytest.mark.parametrize("is_client", [False, True], ids=["member", "client"])
 async def test_readers_notice_a_repair_without_a_later_write(raft_cluster: RaftClusters, is_client: bool) -> None:
-    cluster = await raft_cluster(SharedState, nodes=3)
+    cluster = await raft_cluster(SharedState, nodes=3, verify_interval=0)  # a comparison would hold a node back
     async with AsyncExitStack() as stack:
         kits = {
             number: await stack.enter_async_context(kit.connect(cluster.addrs[number]))

@@ -187,9 +187,11 @@ async def test_an_alarm_from_a_release_with_report_replaces_no_state(tmp_path: P
         await cluster.bill()
         await cluster.verify_until(lambda: all(cluster.alarms()))
 
-        await cluster.upgrade(load(PROGRAM + 'CHANGED_CODE = "refuse"', HIDDEN), changed_code="refuse")
+        await cluster.deploy(1, load(PROGRAM + 'CHANGED_CODE = "refuse"', HIDDEN), changed_code="refuse")
+        await cluster.wait_settled()
         await cluster[1].raft.verify()
-        assert await cluster.total(1) == 240
+        assert "state is outvoted" in str(cluster[1].status.error)
+        assert cluster[1].store.total == 240
 
 
 @pytest.mark.parametrize("has_majority", [True, False])
@@ -283,7 +285,8 @@ async def test_no_cluster_is_recovered_from_a_wrong_snapshot_until_the_operator_
         recover = partial(raftify_cli, tmp_path, "recover", "node-1", f"--peers=1={cluster.addrs[1]}", "--yes")
         assert "recover from another directory" in (await asyncio.to_thread(recover)).stderr
 
-        await cluster.upgrade(new, changed_code="report")
+        await cluster.deploy(1, new, changed_code="report")
+        await until(lambda: not cluster.is_marked())
         await cluster[1].stop(settle=False)
         assert (await asyncio.to_thread(recover)).returncode == 0
 
@@ -304,7 +307,8 @@ async def test_with_report_a_node_keeps_its_state_and_only_a_forced_activation_p
         for node_id in (1, 2, 3):
             await cluster.deploy(node_id, with_setting, changed_code="report")
             await cluster.wait_settled()
-        assert [await cluster.total(node_id) for node_id in (1, 2, 3)] == [240, 238, 238]
+        assert [node.store.total for node in cluster.nodes] == [240, 238, 238]
+        assert "state is outvoted" in str(cluster[1].status.error)
 
         with pytest.raises(MembershipError, match=r"differ in Billing\.total.*version set ADDR 2 --force"):
             await cluster[2].raft.set_version(2)
@@ -318,5 +322,5 @@ async def test_with_report_a_node_keeps_its_state_and_only_a_forced_activation_p
             return done.returncode == 0
 
         await until(is_forced)
-        await cluster[1].raft.set_version(2, force=True)
+        await cluster[3].raft.set_version(2, force=True)
         await until(lambda: all(node.status.versions.in_force == 2 for node in cluster.nodes))

@@ -129,7 +129,8 @@ async def test_verify_finds_a_damaged_page_that_no_write_has_touched(
     await damaged.restart()
     await cluster.settle()
     assert rows_in(path, "SELECT v FROM t") == [("original",)]
-    # A check skips a member until the leader has heard from it, and the alarm stays meanwhile.
+    await leader.raft.repair(leader.id, timeout=TIMEOUT)
+    # A check skips a member until the leader has heard that it is no longer outvoted.
     verification = await until(partial(leader.raft.verify, timeout=TIMEOUT), lambda one: not one.last.skipped)
     assert verification.differences == ()
 

@@ -1,5 +1,5 @@
-//! Decides whether a difference holds this node back, and whose state may replace its own (S48, canary). These
-//! functions read nothing but their arguments.
+//! Decides whether a difference holds this node back, and whose state may replace its own (S25, state digests;
+//! S48, canary). These functions read nothing but their arguments.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,9 @@ pub(crate) struct Facts<'a> {
 pub(crate) enum Verdict {
     /// No difference sets this node apart from a majority.
     Undisputed,
-    /// The difference raises only the alarm, unless a later pass or report tells more.
+    /// This node is no canary for the difference, unless a later pass or report tells more.
     Undecided,
-    /// No upgrade has caused the difference, so it raises only the alarm for as long as it lasts.
+    /// No upgrade has caused the difference, so this node is no canary for as long as it lasts.
     Unrelated,
     HoldBack(InvalidState),
 }
@@ -55,15 +55,31 @@ impl Facts<'_> {
     fn reports(&self, id: NodeId, holds: impl Fn(&ReleaseReport) -> bool) -> bool {
         self.members.get(&id).is_some_and(holds)
     }
+
+    /// Whether this member is neither disputed nor known to be held back. Only a majority of such voters holds a node
+    /// back, so no majority is ever held back.
+    fn is_trusted(&self, id: NodeId) -> bool {
+        self.disputes(id).next().is_none() && !self.reports(id, |it| it.is_invalid)
+    }
 }
 
-/// Returns the given members that can hold this node back, if they are a majority. They are on an earlier release,
-/// and are neither disputed nor held back themselves. So the rule cannot hold back a majority.
+/// Returns the difference in which an agreeing majority outvotes this node's current state, if there is one.
+pub(crate) fn outvoting_majority(facts: &Facts<'_>, record: &ReleaseRecord) -> Option<InvalidState> {
+    let replaced_index = record.healed_index.max(record.received_index);
+    let mut disputes = facts.disputes(facts.id).filter(|difference| difference.index > replaced_index);
+
+    disputes.find_map(|difference| {
+        let agreeing = facts.majority_of(difference)?.iter().copied();
+        let majority: Vec<NodeId> = agreeing.filter(|id| facts.is_trusted(*id)).collect();
+        let (label, index) = (difference.label.clone(), difference.index);
+        facts.is_majority(&majority).then_some(InvalidState { label, index, majority })
+    })
+}
+
+/// Returns the given members that can hold this node back as a canary, if they are a majority. They are trusted, and on
+/// an earlier release.
 pub(crate) fn earlier_majority(facts: &Facts<'_>, record: &ReleaseRecord, among: &[NodeId]) -> Option<Vec<NodeId>> {
-    let counts = |id: &NodeId| {
-        facts.reports(*id, |it| !it.is_invalid && record.is_earlier(it.state_release))
-            && facts.disputes(*id).next().is_none()
-    };
+    let counts = |id: &NodeId| facts.is_trusted(*id) && facts.reports(*id, |it| record.is_earlier(it.state_release));
     let members: Vec<NodeId> = among.iter().copied().filter(counts).collect();
     facts.is_majority(&members).then_some(members)
 }
@@ -78,7 +94,7 @@ pub(crate) fn other_suspect(facts: &Facts<'_>, record: &ReleaseRecord, members: 
     record.writers.iter().copied().filter(|writer| writer.release != record.state_release).find(is_upgrade)
 }
 
-/// Decides what the alarm means for this node.
+/// Decides whether the alarm holds this node back as a canary.
 pub(crate) fn judge(facts: &Facts<'_>, record: &ReleaseRecord) -> Verdict {
     let disputes: Vec<&Difference> = facts.disputes(facts.id).filter(|it| it.index > record.healed_index).collect();
     if disputes.is_empty() {

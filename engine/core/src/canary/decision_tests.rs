@@ -45,6 +45,57 @@ fn held_by(majority: &str) -> Verdict {
     Verdict::HoldBack(InvalidState { label: "total".into(), index: INDEX, majority: digits(majority) })
 }
 
+/// The majority that outvotes node 1.
+fn outvoted_by(case: &Case) -> Vec<NodeId> {
+    outvoting_majority(&case.facts(), &case.record).map_or_else(Vec::new, |outvoted| outvoted.majority)
+}
+
+#[test]
+fn s25_only_a_majority_of_undisputed_voters_outvotes_a_node() {
+    for (name, releases, differences, expected) in [
+        ("one of three", "000", "23|1", "23"),
+        ("one of three, on an older release", "122", "23|1", "23"),
+        ("two of five", "00000", "345|12", "345"),
+        ("two of five that differ from each other", "00000", "345|1|2", "345"),
+        ("one of the majority is disputed, but not needed", "00000", "2345|1 1234|5", "234"),
+        ("no alarm", "000", "", ""),
+        ("another node differs", "000", "12|3", ""),
+        ("it was not compared", "00000", "234|5", ""),
+        ("two nodes", "00", "1|2", ""),
+        ("a tie", "0000", "12|34", ""),
+        ("all differ", "000", "1|2|3", ""),
+        ("most of those compared, but not of the voters", "00000", "23|1", ""),
+        ("one of the majority differs elsewhere", "000", "23|1 12|3", ""),
+        ("the majority has split since", "000", "23|1 2|3", ""),
+    ] {
+        assert_eq!(outvoted_by(&case(releases, differences)), digits(expected), "{name}");
+    }
+}
+
+#[test]
+fn s25_a_node_is_outvoted_only_for_its_current_state_and_by_current_voters() {
+    let after = |change: fn(&mut Case)| {
+        let mut case = case("000", "23|1");
+        change(&mut case);
+        outvoted_by(&case)
+    };
+    assert_eq!(after(|it| it.members.clear()), [2, 3], "it needs no reports");
+    assert_eq!(after(|it| it.cluster.voters = vec![2, 3]), [2, 3], "a learner can be outvoted");
+    assert_eq!(after(|it| it.record.received_index = INDEX - 1), [2, 3]);
+
+    let changes: [fn(&mut Case); 6] = [
+        |it| it.cluster.voters = vec![1, 2],
+        |it| it.cluster.voters_outgoing = vec![1, 2],
+        |it| it.members.get_mut(&2).unwrap().is_invalid = true,
+        |it| it.record.received_index = INDEX,
+        |it| it.record.healed_index = INDEX,
+        |it| it.cluster.repair = Some(Repair { index: INDEX + 1, source: 2 }),
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        assert!(after(change).is_empty(), "change {number}");
+    }
+}
+
 #[test]
 fn s48_only_an_agreeing_majority_on_an_earlier_release_holds_a_node_back() {
     for (name, releases, differences, expected) in [

@@ -1,11 +1,13 @@
 //! Holds back a node whose new release has computed another state than the majority, until another release replaces
-//! that state (S48, canary). This file keeps the directory's record, and `decision` has the rules.
+//! that state (S48, canary). This file keeps the directory's record, and `decision` has the rules. `outvoted` holds
+//! back a node that differs for any other reason.
 //!
 //! ```text
 //!  upgraded ─► differs ─► invalid: held back (S22) ─► another release ─► backup (S33) ─► a member's snapshot (S26) ─► serves
 //! ```
 
 mod decision;
+mod outvoted;
 
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
@@ -77,7 +79,7 @@ pub(crate) fn record_start(local: &Local, consensus: &Consensus) -> ReleaseRecor
     if local.config.canary {
         record.note_writer(running, consensus.commit_index());
     } else {
-        // Its differences only raise the alarm, and the operator chooses the state to keep.
+        // Its differences are never healed, so the operator chooses the state to keep.
         record.writers.clear();
     }
 
@@ -85,7 +87,7 @@ pub(crate) fn record_start(local: &Local, consensus: &Consensus) -> ReleaseRecor
         return record;
     }
     if !local.config.canary {
-        // This is the operator's way to keep the state. The setting may be in the source, and so change the id.
+        // The state is then at most outvoted. The setting may be in the source, and so change the id.
         record.has_unrelated_difference |= record.invalid.take().is_some();
     }
     if running != record.state_release && !record.is_invalid() {
@@ -97,7 +99,7 @@ pub(crate) fn record_start(local: &Local, consensus: &Consensus) -> ReleaseRecor
 /// Returns the directory's record after a command has had another outcome here than on the majority (S17, divergence).
 pub(crate) fn record_divergence(local: &Local, peers: &PeerTable, index: u64) -> ReleaseRecord {
     let mut record = local.identity.releases.clone();
-    if local.config.canary && !record.is_invalid() && !record.has_unrelated_difference {
+    if local.config.canary && !record.withholds_state() && !record.has_unrelated_difference {
         let members: Vec<NodeId> = local.cluster.member_ids().collect();
         let facts = facts(local, peers);
         if let Some(majority) = earlier_majority(&facts, &record, &members) {
@@ -151,7 +153,7 @@ fn wants_comparison(local: &Local, peers: &PeerTable) -> bool {
     let mut differences = local.cluster.checks.iter().flat_map(|checks| &checks.differences);
     let has_obsolete_alarm = differences.any(|difference| difference.index <= record.healed_index);
     let is_canary = local.cluster.member_ids().any(|id| is_canary_for(local, peers, id));
-    !record.is_invalid() && (is_canary || has_obsolete_alarm)
+    !record.withholds_state() && (is_canary || has_obsolete_alarm)
 }
 
 /// The members that want the states compared promptly.
@@ -163,14 +165,14 @@ pub(crate) fn awaiting_comparison(local: &Local, peers: &PeerTable) -> Vec<NodeI
     local.cluster.member_ids().filter(wants).collect()
 }
 
-/// `None` if no release in this directory has had an id.
+/// `None` if no release in this directory has had an id, unless the node is outvoted.
 pub(crate) fn release_report(local: &Local, peers: &PeerTable) -> Option<ReleaseReport> {
     let record = &local.identity.releases;
-    (!record.order.is_empty()).then(|| ReleaseReport {
+    (!record.order.is_empty() || record.withholds_state()).then(|| ReleaseReport {
         running: local.config.code_id,
         state_release: record.state_release,
         order: record.order.clone(),
-        is_invalid: record.is_invalid(),
+        is_invalid: record.withholds_state(),
         wants_comparison: wants_comparison(local, peers),
         healed_index: record.healed_index,
     })
@@ -184,7 +186,7 @@ pub(crate) fn canary_status(local: &Local) -> Option<CanaryStatus> {
 /// Explains why this node is held back, and the ways out. `obstacle` is what keeps it from replacing its state.
 pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>) -> Option<String> {
     let record = &local.identity.releases;
-    let invalid = record.invalid.as_ref()?;
+    let Some(invalid) = &record.invalid else { return outvoted::explain(local, obstacle) };
     let (label, index, majority) = (&invalid.label, invalid.index, nodes(&invalid.majority));
     let finding = format!("{label} differed at index {index} from {majority} on an earlier release");
 
@@ -210,7 +212,7 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
         return Some(format!(
             "its state is invalid, because under this release {finding}.{edits} Upgrade no other node. Start the \
              {rollback} release or a corrected one here, and {healing}. If the commands were never deterministic, \
-             restart this node with changed_code=\"report\"{other_cause}"
+             correct them, and then run {repair}{other_cause}"
         ));
     }
 
@@ -249,7 +251,22 @@ impl Canary {
     ) -> ReleaseRecord {
         let mut record = local.identity.releases.clone();
         let facts = facts(local, peers);
-        note_members(&mut record, &facts);
+        if !record.order.is_empty() {
+            self.review_release(&mut record, &facts, local, consensus, pipeline);
+        }
+        outvoted::review(&mut record, &facts, finished_repair(consensus, pipeline));
+        record
+    }
+
+    fn review_release(
+        &mut self,
+        record: &mut ReleaseRecord,
+        facts: &Facts<'_>,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+    ) {
+        note_members(record, facts);
 
         if let Some(invalid) = &record.invalid {
             let is_restored = self.received_index.is_some_and(|index| pipeline.applied_index() >= index);
@@ -260,26 +277,25 @@ impl Canary {
                 record.healed_index = pipeline.applied_index();
             }
             if is_replaced || is_source {
-                (record.invalid, self.received_index) = (None, None);
-                take_over(&mut record, local, pipeline.applied_index());
+                (record.invalid, record.outvoted, self.received_index) = (None, None, None);
+                take_over(record, local, pipeline.applied_index());
                 record.writers.clear();
                 record.note_writer(local.config.code_id, pipeline.applied_index());
             }
-            return record;
+            return;
         }
 
-        match judge(&facts, &record) {
+        match judge(facts, record) {
             Verdict::Undisputed => {
                 record.has_unrelated_difference = false;
-                if self.was_compared(&facts) {
-                    self.clear_other_releases(&mut record, local);
+                if self.was_compared(facts) {
+                    self.clear_other_releases(record, local);
                 }
             }
             Verdict::Unrelated => record.has_unrelated_difference = true,
-            Verdict::HoldBack(invalid) if local.config.canary => invalidate_after_pass(&mut record, &facts, invalid),
+            Verdict::HoldBack(invalid) if local.config.canary => invalidate_after_pass(record, facts, invalid),
             Verdict::HoldBack(_) | Verdict::Undecided => {}
         }
-        record
     }
 
     /// Records that the releases before this start have left a correct state.

@@ -1,4 +1,4 @@
-//! Holds back a canary, and drives its healing (S48, canary).
+//! Holds back an outvoted node (S25, state digests) or a canary, and drives the canary's healing (S48, canary).
 
 use super::Core;
 use crate::canary::{donors, explain};
@@ -15,24 +15,36 @@ impl Core {
         self.local.has_invalid_state()
     }
 
+    /// Whether this node is held back because its state is invalid or outvoted.
+    pub fn withholds_state(&self) -> bool {
+        self.local.withholds_state()
+    }
+
     /// Called on every tick, and after each check report and restore.
     pub(super) fn review_canary(&mut self) {
-        if !self.local.identity.releases.order.is_empty() {
-            let record = self.canary.review(&self.local, &self.consensus, &self.peers, &self.pipeline);
-            self.set_releases(record);
+        let record = self.canary.review(&self.local, &self.consensus, &self.peers, &self.pipeline);
+        self.set_releases(record);
+    }
+
+    /// Records that the leader's snapshot at this index replaces the state, so that no earlier difference outvotes it.
+    pub(super) fn note_received_state(&mut self, index: u64) {
+        self.canary.received_index = None;
+        if self.local.config.digest_version != 0 {
+            self.local.identity.releases.received_index = index;
+            self.writes.extra().identity = Some(self.local.identity.clone());
         }
     }
 
     /// Stores the directory's record. As that says, this node is then held back or serves again.
     pub(super) fn set_releases(&mut self, record: ReleaseRecord) {
-        let was_invalid = self.local.has_invalid_state();
+        let (was_invalid, was_withheld) = (self.local.has_invalid_state(), self.local.withholds_state());
         if self.local.identity.releases != record {
             self.local.identity.releases = record;
             self.writes.extra().identity = Some(self.local.identity.clone());
         }
 
         let Core { local, consensus, peers, pipeline, snapshots, program, repairs, disk, requests, out, .. } = self;
-        if !was_invalid && !local.has_invalid_state() {
+        if !was_withheld && !local.withholds_state() {
             return;
         }
         let obstacle = disk
@@ -40,12 +52,21 @@ impl Core {
             .or_else(|| repairs.error(local, consensus, peers, pipeline))
             .or_else(|| snapshots.catch_up.error(local.core_applied))
             .or_else(|| disk.transfer_error(consensus));
+        let has_become_invalid = !was_invalid && local.has_invalid_state();
+        if has_become_invalid {
+            // An outvoted node may turn out to be a canary, which has other ways out. Its event is then repeated.
+            program.set_invalid_state(local, pipeline, requests, out, None);
+        }
         program.set_invalid_state(local, pipeline, requests, out, explain(local, peers, obstacle));
 
-        match program.held_back(local).filter(|_| local.has_invalid_state()) {
-            Some(error) if !was_invalid => snapshots.cancel_requests_and_sends(requests, out, &error),
-            Some(_) => {}
-            None => snapshots.catch_up.forget_offer(),
+        if !was_withheld {
+            snapshots.cancel_sends(out);
+        }
+        if let Some(error) = program.held_back(local).filter(|_| has_become_invalid) {
+            snapshots.cancel_requests(requests, &error);
+        }
+        if was_invalid && !local.has_invalid_state() {
+            snapshots.catch_up.forget_offer();
         }
         self.are_reports_due = true;
     }
@@ -82,7 +103,7 @@ impl Core {
     /// Sends a healing member a snapshot at or above this index, or takes one for its next request.
     pub(super) fn donate_snapshot(&mut self, to: NodeId, index: u64) {
         let Core { local, consensus, pipeline, snapshots, out, .. } = self;
-        if local.has_invalid_state() || pipeline.suspect.is_some() || pending_repair(local, consensus).is_some() {
+        if local.withholds_state() || pipeline.suspect.is_some() || pending_repair(local, consensus).is_some() {
             return;
         }
         if consensus.snapshot_index() >= index {

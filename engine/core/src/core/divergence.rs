@@ -33,9 +33,10 @@ impl Core {
             Some(Judgement::Cleared) => return self.clear_suspect(),
             None => return,
         };
-        // A canary is held back instead, so that it keeps voting and a rollback heals it (S48, canary).
+        // A canary is held back instead, so that it keeps voting and a rollback heals it (S48, canary). An outvoted
+        // node is expected to differ, and needs to run for its repair.
         self.set_releases(record_divergence(&self.local, &self.peers, index));
-        if self.local.has_invalid_state() {
+        if self.local.withholds_state() {
             return;
         }
         let languages = languages(&self.local, &self.peers).map_or_else(String::new, |them| {

@@ -114,7 +114,7 @@ impl Core {
             // A voter that is held back would hand leadership back.
             obstacles.push((Reason::ShortDisk, [unfit, &held_back_voters(local, peers)].concat()));
         }
-        if local.has_invalid_state() {
+        if local.withholds_state() {
             obstacles.push((Reason::InvalidState, held_back_voters(local, peers)));
         }
         if self.program.lacks_version() || needs_switch(local) {

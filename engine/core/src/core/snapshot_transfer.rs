@@ -51,7 +51,7 @@ impl Core {
             replaces_state && self.local.config.repairs && repair_index <= self.consensus.snapshot_index();
         let mut known = cluster.into_iter().chain([&*self.local.cluster]);
         let is_invalid = self.local.has_invalid_state();
-        let differs = is_invalid
+        let differs = self.local.withholds_state()
             || alarm.is_some()
             || known.any(|cluster| may_differ(cluster, repair_index, [self.local.id, from]));
         let last_applied = if is_invalid { self.applicable() } else { self.local.core_applied };
@@ -159,7 +159,7 @@ impl Core {
         self.log_time.observe(meta.cluster.time_us, self.local.now);
         self.local.cluster_history.clear();
         self.pipeline.overtake();
-        self.canary.received_index = None;
+        self.note_received_state(meta.index);
         self.set_cluster(meta.index, meta.cluster.clone());
         self.roll_calls.overwritten_from(0);
         self.program.overwritten_from(0);

@@ -167,6 +167,7 @@ impl Core {
             switch_check_index: switch_check_index(&self.local),
             other_code: other_code(&self.local, &self.peers),
             canary: canary_status(&self.local),
+            outvoted: self.local.identity.releases.outvoted.clone().filter(|_| !self.local.has_invalid_state()),
             verification: self.checks.status(&self.local, &self.consensus, &self.peers, replaced),
             repair: self.repairs.status(&self.local, &self.consensus, &self.peers, &self.pipeline),
             release: Some(RELEASE.to_owned()),

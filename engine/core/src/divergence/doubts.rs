@@ -120,7 +120,7 @@ impl Doubts {
 
     /// A repair makes earlier outcomes irrelevant (S26, repair).
     fn is_refutable(&self, local: &Local, index: u64) -> bool {
-        index > self.recurring_upto.max(local.cluster.repair_index()) && !local.has_invalid_state()
+        index > self.recurring_upto.max(local.cluster.repair_index()) && !local.withholds_state()
     }
 
     /// The first command that the comparison of outcomes must leave out.

@@ -149,7 +149,7 @@ pub(crate) fn answers(local: &Local, digest: &ResultDigest, last_applicable: u64
         if digest.applied() < index && index <= last_applicable {
             continue;
         }
-        match digest.was_rejected(index).filter(|_| !local.has_invalid_state()) {
+        match digest.was_rejected(index).filter(|_| !local.withholds_state()) {
             Some(true) => report.rejected.push(index),
             Some(false) => {
                 report.applied.push(index);

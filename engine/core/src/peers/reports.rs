@@ -53,7 +53,7 @@ impl PeerTable {
         self.report(id)?.release.as_deref()
     }
 
-    /// Whether a member is known to be held back as a canary (S48, canary).
+    /// Whether a member is known to be outvoted (S25, state digests), or held back as a canary (S48, canary).
     pub(crate) fn has_invalid_state(&self, id: NodeId) -> bool {
         self.release(id).is_some_and(|it| it.is_invalid)
     }

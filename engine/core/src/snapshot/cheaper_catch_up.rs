@@ -76,7 +76,7 @@ impl CheaperCatchUp {
         let is_disputed = may_differ(&local.cluster, local.cluster.repair_index(), [local.id, peer])
             || pending_repair(local, consensus).is_some()
             || is_canary_for(local, peers, peer)
-            || local.has_invalid_state()
+            || local.withholds_state()
             || pipeline.suspect.is_some();
         if wants_log || is_disputed || self.tried.contains(&peer) {
             return;

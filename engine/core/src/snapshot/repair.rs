@@ -168,7 +168,7 @@ impl Snapshots {
     /// Sends a peer the snapshot that it has asked for. A leader leaves a peer to raft until the peer's log has reached
     /// the snapshot. The peer would reject it, and those attempts would keep raft's own snapshot from being sent.
     pub(crate) fn send_repair_snapshot(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, to: NodeId) {
-        if local.has_invalid_state() {
+        if local.withholds_state() {
             return;
         }
         let busy = self.sending.contains_key(&to) || self.retries.is_pausing(to);

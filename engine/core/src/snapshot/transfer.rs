@@ -62,9 +62,13 @@ impl Snapshots {
         }
     }
 
-    /// Ends the transfers and the requests for a snapshot, because the state has turned out to be invalid (S48, canary).
-    pub(crate) fn cancel_requests_and_sends(&mut self, requests: &mut Requests, out: &mut Actions, error: &Error) {
+    /// Ends the transfers, because this node withholds its state from now on.
+    pub(crate) fn cancel_sends(&self, out: &mut Actions) {
         out.cancel_sends.extend(self.sending.keys());
+    }
+
+    /// Ends the requests for a snapshot, because the state has turned out to be invalid (S48, canary).
+    pub(crate) fn cancel_requests(&mut self, requests: &mut Requests, error: &Error) {
         let waiting = self.asked.drain(..).chain(self.unchecked.drain());
         let running = self.making.iter_mut().flat_map(|making| making.asked.drain(..));
         for request in waiting.chain(self.naming.drain(..)).chain(running) {
@@ -91,7 +95,7 @@ impl Snapshots {
             return;
         }
         let index = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref()).map_or(0, |m| m.index);
-        let may_send = peers.listens_to(local, consensus, to) && !local.has_invalid_state();
+        let may_send = peers.listens_to(local, consensus, to) && !local.withholds_state();
         match consensus.snapshot().filter(|meta| meta.index == index && may_send) {
             Some(meta) => {
                 self.sending.insert(to, index);

@@ -57,7 +57,7 @@ pub struct MemberReport {
     pub traffic: Option<TrafficReport>,
     #[prost(message, optional, tag = "22")]
     pub backoff: Option<BackoffLevels>,
-    /// Absent if the application's release has no id (S48, canary).
+    /// Absent if the application's release has no id (S48, canary), unless the sender is outvoted.
     #[prost(message, optional, boxed, tag = "40")]
     pub release: Option<Box<ReleaseReport>>,
     /// Releases up to 0.7.0 do not send it, and all later ones do.

@@ -1,4 +1,5 @@
-//! What a node stores and reports about the releases of its application (S48, canary).
+//! What a node stores and reports about the releases of its application (S48, canary), and about a state that
+//! differs from the majority's.
 
 use crate::types::ids::NodeId;
 
@@ -50,6 +51,12 @@ pub struct ReleaseRecord {
     /// What the release before [`Self::state_release`] has edited.
     #[prost(string, tag = "11")]
     pub previous_edits: String,
+    /// Set from a difference with an agreeing majority until a repair (S25, state digests).
+    #[prost(message, optional, tag = "12")]
+    pub outvoted: Option<InvalidState>,
+    /// The index of the last snapshot from a leader. Earlier differences describe the state that it has replaced.
+    #[prost(uint64, tag = "13")]
+    pub received_index: u64,
 }
 
 /// A release that may have changed the state.
@@ -65,6 +72,11 @@ pub struct Writer {
 impl ReleaseRecord {
     pub fn is_invalid(&self) -> bool {
         self.invalid.is_some()
+    }
+
+    /// Whether the state is invalid or outvoted.
+    pub fn withholds_state(&self) -> bool {
+        self.is_invalid() || self.outvoted.is_some()
     }
 
     /// Whether this release is known to be older than [`Self::state_release`].
@@ -100,7 +112,7 @@ pub struct InvalidState {
     /// The index at which the states were compared.
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// The members on an earlier release that agreed with each other.
+    /// The members that agreed with each other. For a canary, they are on an earlier release.
     #[prost(uint64, repeated, tag = "3")]
     pub majority: Vec<NodeId>,
 }
@@ -114,6 +126,7 @@ pub struct ReleaseReport {
     pub state_release: ReleaseId,
     #[prost(fixed64, repeated, tag = "3")]
     pub order: Vec<ReleaseId>,
+    /// Whether the member withholds its state, as a canary or because it is outvoted.
     #[prost(bool, tag = "4")]
     pub is_invalid: bool,
     /// Whether the leader should compare the states promptly.

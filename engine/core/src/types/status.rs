@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskStatus;
-use crate::types::releases::CanaryStatus;
+use crate::types::releases::{CanaryStatus, InvalidState};
 use crate::types::verification::{Difference, RepairStatus, ReplacedState, VerificationStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -106,6 +106,9 @@ pub struct Status {
     /// Set while this node is held back because its state is invalid (S48, canary).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<CanaryStatus>,
+    /// Set while this node is held back until a repair, unless it is a canary (S25, state digests).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outvoted: Option<InvalidState>,
     /// The comparison of the members' states. `None` if no member is known to compute digests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verification: Option<VerificationStatus>,
@@ -340,8 +343,8 @@ pub enum Event {
         index: u64,
         version: u32,
     },
-    /// The application does not support this state machine version (S22, versions), or the state is invalid (S48,
-    /// canary). The node still stores entries and votes, but stops applying them.
+    /// The application does not support this state machine version (S22, versions), or the state is outvoted
+    /// (S25, state digests) or invalid (S48, canary). The node still stores entries and votes, but serves no requests.
     HeldBack {
         version: u32,
         reason: String,

@@ -161,7 +161,7 @@ pub(crate) fn available_start(
         None => Err("it was removed"),
         Some(progress) if progress.state == ProgressState::Snapshot => Err("it is receiving a snapshot"),
         Some(_) if !repairs.has_finished(local, consensus, pipeline, id) => Err("it has not finished the repair"),
-        Some(_) if peers.has_invalid_state(id) => Err("it is held back, because its state is invalid"),
+        Some(_) if peers.has_invalid_state(id) => Err("it is held back, because its state differs"),
         Some(_) => Ok(start.wrapping_add(healed_index)),
     }
 }

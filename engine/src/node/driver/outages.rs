@@ -265,6 +265,7 @@ mod tests {
             switch_check_index: None,
             other_code: Default::default(),
             canary: None,
+            outvoted: None,
             verification: None,
             repair: None,
             release: None,

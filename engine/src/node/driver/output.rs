@@ -26,9 +26,9 @@ fn describe(Difference { label, index, groups }: &Difference) -> String {
     let groups: Vec<String> = groups.iter().map(group).collect();
     let part = if label.is_empty() { String::new() } else { format!(" in {label}") };
     format!(
-        "the members' states differ{part} at index {index}: {}. Nodes may give different answers. If an upgraded \
-         node reports that its state is invalid, roll it back. Otherwise fix the cause, \
-         decide which node is right, and run `raftify_cli repair ADDR --from NODE`",
+        "the members' states differ{part} at index {index}: {}. A node that differs from an agreeing majority is \
+         held back, and the others may give different answers. If an upgraded node reports that its state is invalid, \
+         roll it back. Otherwise fix the cause, decide which node is right, and run `raftify_cli repair ADDR --from NODE`",
         groups.join(" vs ")
     )
 }
@@ -46,7 +46,7 @@ fn log_line(event: &Event) -> Option<(slog::Level, &'static str, String)> {
         }
         Event::PeerRefused { peer, reason } => (Warning, "transport", format!("node {peer}: {reason}")),
         Event::HeldBack { reason, .. } => {
-            let text = format!("this node keeps replicating and voting, but has stopped applying commands: {reason}");
+            let text = format!("this node keeps replicating and voting, but serves no requests: {reason}");
             (Warning, "raft", text)
         }
         Event::VersionChanged { index, version } => {
@@ -136,12 +136,12 @@ impl Driver {
         }
     }
 
-    /// Redirects a client if this node's application is too old to serve the request, its state is invalid, or its
+    /// Redirects a client if this node's application is too old to serve the request, it withholds its state, or its
     /// disk is full. Another member can serve it.
     fn for_a_client(&self, error: Error) -> Error {
         let is_paused = error.code == ErrorCode::DiskFull && error.path.is_none();
-        let is_invalid = error.code == ErrorCode::NotLeader && self.core.has_invalid_state();
-        if !is_paused && !is_invalid && (error.code != ErrorCode::FormatTooNew || error.committed != Committed::No) {
+        let is_held = error.code == ErrorCode::NotLeader && self.core.withholds_state();
+        if !is_paused && !is_held && (error.code != ErrorCode::FormatTooNew || error.committed != Committed::No) {
             return error;
         }
         let leader = self.core.status().leader_id.filter(|id| *id != self.options.node_id);

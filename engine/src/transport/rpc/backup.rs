@@ -66,6 +66,16 @@ pub struct BackupAsk {
     /// Whether the client would retry after `Overloaded`. If not, the node streams only if it cannot store a snapshot.
     #[prost(bool, tag = "2")]
     pub prefers_stream: bool,
+    /// Whether the client was given only this node's address. It then gets even an outvoted state.
+    #[prost(bool, tag = "3")]
+    pub names_node: bool,
+}
+
+impl BackupAsk {
+    pub fn new(limit: Option<Duration>, prefers_stream: bool, names_node: bool) -> Self {
+        let timeout_ms = limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
+        BackupAsk { timeout_ms, prefers_stream, names_node }
+    }
 }
 
 /// A part of the node's answer.
@@ -125,7 +135,7 @@ async fn send(stream: &mut Inbound, asked: &BackupAsk) -> Result<Result<()>, Sta
         return Ok(Err(Error::not_done(ErrorCode::Overloaded, text)));
     };
     let limit = asked.timeout_ms.map_or(Timeout::Default, |ms| Timeout::After(Duration::from_millis(ms)));
-    let index = match with_keepalives(stream, committed(&gate, limit)).await? {
+    let index = match with_keepalives(stream, committed(&gate, limit, asked.names_node)).await? {
         Ok(index) => index,
         Err(error) => return Ok(Err(error)),
     };
@@ -213,24 +223,38 @@ pub(super) async fn with_keepalives<T>(stream: &mut Inbound, work: impl Future<O
 }
 
 /// Returns the commit index as of this call. Waits if the cluster is electing a leader.
-async fn committed(gate: &Gate, limit: Timeout) -> Result<u64> {
+///
+/// An outvoted node serves no read, so a client that names it gets the commit index that the node knows.
+async fn committed(gate: &Gate, limit: Timeout, names_node: bool) -> Result<u64> {
     let mut left = ELECTION_TRIES;
     loop {
-        match gate.ask(Request::Read, limit).await {
+        let error = match gate.ask(Request::Read, limit).await {
             Ok(Reply::ReadIndex(index)) => return Ok(index),
             Ok(_) => return Err(unexpected_reply()),
-            Err(error) if error.code == ErrorCode::NotLeader && has_invalid_state(gate).await => return Err(error),
-            Err(error) if error.retryable() && left > 0 => left = left.saturating_sub(1),
-            Err(error) => return Err(error),
+            Err(error) => error,
+        };
+
+        // Unlike an election or a pause, a hold is not worth waiting for.
+        if error.code == ErrorCode::NotLeader
+            && let Some(status) = held_status(gate).await
+        {
+            let is_wanted = names_node && status.outvoted.is_some();
+            return if is_wanted { Ok(status.commit_index) } else { Err(error) };
         }
+        if !error.retryable() || left == 0 {
+            return Err(error);
+        }
+
+        left = left.saturating_sub(1);
         tokio::time::sleep(ELECTION_PAUSE).await;
     }
 }
 
-/// Whether the node is held back as a canary (S48). Unlike an election or a pause, that is not worth waiting for.
-async fn has_invalid_state(gate: &Gate) -> bool {
-    let Ok(Reply::Text(status)) = gate.ask(Request::Status, Timeout::Default).await else { return false };
-    serde_json::from_str::<serde_json::Value>(&status).is_ok_and(|status| status.get("canary").is_some())
+/// Returns the node's status if it is outvoted (S25, state digests), or held back as a canary (S48).
+async fn held_status(gate: &Gate) -> Option<crate::status::Status> {
+    let Ok(Reply::Text(text)) = gate.ask(Request::Status, Timeout::Default).await else { return None };
+    let status: crate::status::Status = serde_json::from_str(&text).ok()?;
+    (status.canary.is_some() || status.outvoted.is_some()).then_some(status)
 }
 
 /// Opens a local snapshot that includes `index`, and returns it with its own index.
@@ -341,13 +365,11 @@ pub async fn fetch<F: Future<Output = Error>>(
     client: &ClientLink,
     addr: &str,
     channel: SanitizedChannel,
-    limit: Option<Duration>,
-    prefers_stream: bool,
+    asked: BackupAsk,
     mut file: BackupFile,
     gone: impl Fn() -> F,
 ) -> Result<SnapshotMeta, NoBackup> {
-    let timeout_ms = limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
-    let request = tokio_stream::once(Bytes::from(BackupAsk { timeout_ms, prefers_stream }.encode_to_vec()));
+    let request = tokio_stream::once(Bytes::from(asked.encode_to_vec()));
     let opened = Download::open(client, addr, channel, (BACKUP, "backups"), request, gone()).await;
     let mut download = opened.map_err(NoBackup::Unopened)?;
     loop {
