@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable
 
 from .._errors import Closed, FormatTooNew, RaftError
-from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode, NodeRequest
 from .._model.status import Role
 from .running import RunningNode
@@ -41,13 +40,13 @@ async def take_final_snapshot(
 
     was_stopped_immediately = isinstance(failure, Closed)
     if isinstance(failure, FormatTooNew):
-        NodeLog(node.node_id).warning("stopping without applying the whole log: %s", failure)
+        node.log.warning("stopping without applying the whole log: %s", failure)
     elif failure is not None and not was_stopped_immediately:
         text = (
             "stopping without a snapshot of the whole log (shutdown_snapshot_timeout allowed %g s): %s. The next start "
             "replays the rest, so start this node with the same code, and stop it again before you change a command"
         )
-        NodeLog(node.node_id).warning(text, limit, failure)
+        node.log.warning(text, limit, failure)
     return failure is None
 
 

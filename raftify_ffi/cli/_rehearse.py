@@ -137,7 +137,7 @@ def _notes(changes: Review | None, found: Rehearsal | None) -> list[str]:
     if changes.edits:
         notes.append("This covers only the calls in the log, so run `raftify_cli verify` after the first node too.")
     if changes.problems:
-        note = 'A marker is missing, so a node with changed_code="refuse" would not start.'
+        note = "A marker is missing, so this release starts only after all nodes have stopped gracefully, if at all."
         if changes.accept_code:
             note += f' If the commands behave as before, set accept_code="{changes.accept_code}".'
         notes.append(note)

@@ -100,7 +100,7 @@ def read_record(directory: Path) -> Contents:
 
 def record_archived_code(directory: str, runs: Iterable[tuple[str, int]]) -> None:
     """Tells a restored directory which releases applied its log, as announcements with their last indexes."""
-    contents = Contents(is_restored=True)
+    contents = Contents(is_restored=True, deployments=_Deployments(refuses_replays=True))
     for text, until in runs:
         announcement = Announcement.decode(text)
         if announcement is not None:

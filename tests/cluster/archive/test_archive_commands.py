@@ -16,7 +16,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftify_ffi import Replicated, command, kit
+from raftify_ffi import Replicated, WrongDirectory, command, kit
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.layout import key_of
 from raftify_ffi.cli._exit import ExitCode
@@ -169,7 +169,7 @@ class ChangedNotes(Replicated, name="Notes"):
         self.number = number
 
 
-async def test_calls_are_listed_by_name_and_their_replay_under_other_code_is_reported(raft_cluster, tmp_path):
+async def test_calls_are_listed_by_name_and_their_replay_under_other_code_is_refused(raft_cluster, tmp_path):
     cluster, archive = await raft_cluster(OldNotes, nodes=1), tmp_path / "archive"
     async with archiving(cluster.addrs.values(), archive) as archived:
         await cluster.call(OldNotes.put, 1, "key", "text")
@@ -178,8 +178,9 @@ async def test_calls_are_listed_by_name_and_their_replay_under_other_code_is_rep
     assert write["write"] == 'Notes.put {"number": 1, "key": "key", "value": "text"}'
     refusal = failure(await archive_cli(archive, "export", "new.db"), ExitCode.USAGE)
     assert "not the archive of an SQL cluster" in refusal
-    async with restored_node(archive, tmp_path / "new", ChangedNotes()) as (raft, _):
-        assert "the code of Notes.put has changed" in await until(lambda: raft.status.error)
+    with pytest.raises(WrongDirectory, match=r"`Notes\.put` has changed"):
+        async with restored_node(archive, tmp_path / "new", ChangedNotes()):
+            pass
 
 
 @pytest.mark.deep

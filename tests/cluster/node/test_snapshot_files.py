@@ -34,6 +34,7 @@ async def two_snapshots(addr: str, config: Config) -> tuple[SnapshotInfo, Snapsh
         await raft.propose_many([b"c=1", b"a=2"])
         newest = await raft.snapshot()
         await raft.propose(b"d=1")
+        await raft.close(timeout=0)  # without a final snapshot
     return older, newest
 
 
@@ -62,6 +63,7 @@ async def test_an_older_snapshot_stands_in_where_the_log_goes_on_from_it(
         # The next snapshot is undamaged, and the node needs neither of the old ones from then on.
         await raft.propose(b"e=1")
         newest = await raft.snapshot()
+        await raft.close(timeout=0)
     caplog.clear()
     async with Raft.build(1, addr, KeyValue(), config) as raft:
         assert await raft.read(lambda s: len(s.data)) == 5

@@ -24,7 +24,8 @@ async def test_s53_a_cluster_matches_the_model(tmp_path: Path, seed: int) -> Non
     activation, quota_from = draw.randrange(ROUNDS), draw.randrange(ROUNDS // 2, ROUNDS - 10)
     rejected = 0
 
-    async with LoopCluster(lambda: releases[-1](), tmp_path) as cluster:
+    # The two releases are separate classes, whose differences have no markers.
+    async with LoopCluster(lambda: releases[-1](), tmp_path, changed_code="report") as cluster:
         for node in cluster.nodes:
             await node.raft.read()
         releases.append(Depot)

@@ -28,7 +28,7 @@ class New(Replicated, name="Notes", version=2):
     def __init__(self) -> None:
         self.notes = []
 
-    @command
+    @command(changed=2)
     def write(self, note: Note, copies: Annotated[int, Since(2)] = 1) -> int:
         self.notes += [Note(note.text, [*note.tags, "seen"]) for _ in range(copies)]
         self.writes += 1

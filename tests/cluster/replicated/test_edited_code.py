@@ -144,6 +144,18 @@ async def test_unedited_code_starts_although_its_replay_differs(
     assert await bank.run(load(PROGRAM), 0) == 300
 
 
+async def test_unedited_code_starts_on_another_python_even_with_an_explicit_refuse(
+    load: Load, bank: Bank, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("raftify_ffi._checks.releases.hashing.fingerprint._PYTHON", "cpython-314")
+        patch.setenv("ACCOUNT_BONUS", "1")  # stands for a value that depends on the interpreter
+        await bank.run(load(PROGRAM), 3, changed_code="refuse", **CRASH)
+
+    async with bank.node(load(PROGRAM), changed_code="refuse") as raft:
+        assert "`Account.balance` differs" in await until(lambda: raft.status.error)
+
+
 async def test_unedited_code_starts_after_it_has_replayed_an_edit_under_report(load: Load, bank: Bank) -> None:
     new = load(PROGRAM, FEE)
     await bank.run(load(PROGRAM), 3, changed_code="report", **CRASH)

@@ -22,6 +22,7 @@ import pytest
 
 from raftify_ffi import MembershipError, RaftError, RaftServiceClient, Refused, WrongDirectory
 from raftify_ffi._ffi.offline import inspect
+from raftify_ffi._node.classes.logged_commands import has_uncovered_commands
 from support.harness import QUICK_ELECTIONS, LoopCluster, LoopNode, peer_list
 from support.polling import TIMEOUT, until
 from support.replicated.generated_releases import (
@@ -334,12 +335,24 @@ class Operator:
             if not re.search("since=|def upgrade", str(error)):  # the class statement has noticed the mistake
                 raise
         else:
-            await self._expect_rejection(node, release)
+            if node.is_running or self._would_replay(node):
+                await self._expect_rejection(node, release)
+
+    def _would_replay(self, node: LoopNode[Any]) -> bool:
+        return has_uncovered_commands(self._directory / "data" / f"node-{node.id}", 0, None)
+
+    async def _crash(self, node: LoopNode[Any]) -> None:
+        """Leaves commands to replay, because otherwise an unmarked edit is a deployment with downtime."""
+        while node.is_running:
+            await self._clients.make_calls(3)
+            await node.kill(settle=False)
+            if not self._would_replay(node):
+                await node.start()
 
     async def _expect_rejection(
         self, node: LoopNode[Any], release: Release, reason: str = "nothing was applied"
     ) -> str:
-        await self._stop(node)
+        await self._crash(node)
         files = [path for path in (self._directory / "data" / f"node-{node.id}").rglob("*") if path.is_file()]
         before = [path.stat().st_mtime_ns for path in files]
         self.cluster.release = release

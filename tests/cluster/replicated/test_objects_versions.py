@@ -373,7 +373,7 @@ async def test_clients_of_either_program_go_on(tmp_path: Path) -> None:
 
 
 async def test_the_command_line_sets_and_shows_versions(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    # With "refuse", a snapshot would follow the activation at once.
+    # With "refuse", a snapshot would immediately follow the activation.
     addr, config = free_addrs(1)[0], quick_config(tmp_path, changed_code="report")
     async with Raft.build(1, addr, Old(), config) as raft:
         await raft.call(Old.deposit, "ann", 5)

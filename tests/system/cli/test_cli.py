@@ -42,7 +42,8 @@ class Store:
         self.data = json.loads(snapshot)
 
 async def main(addr):
-    async with Raft.build(1, addr, Store(), Config(log_dir="./logs", log_engine=(sys.argv + ["lmdb"])[2]), None) as raft:
+    config = Config(log_dir="./logs", log_engine=(sys.argv + ["lmdb"])[2], shutdown_snapshot_timeout=0)
+    async with Raft.build(1, addr, Store(), config, None) as raft:
         await raft.wait_for(leader=True, timeout=60)
         await raft.propose(b'["a", "1"]')
         print("up", flush=True)

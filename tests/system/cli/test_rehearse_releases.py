@@ -43,7 +43,7 @@ async def test_rehearse_and_the_node_give_the_same_lines_and_hash(load: Load, tm
     old = load(PROGRAM)
     new = load(PROGRAM, {"+= 1": "+= 2"})
     with pytest.raises(WrongDirectory) as caught:
-        await run(tmp_path, old, new, changed_code="refuse")
+        await run(tmp_path, old, new, shutdown_snapshot_timeout=0)
 
     done = rehearse(tmp_path, new, old)
     found = json.loads(done.stdout)

@@ -64,7 +64,7 @@ async def test_the_iterator_of_a_snapshot_that_fails_has_ended_when_it_is_told(
 
 async def test_close_returns_after_the_iterator_of_a_snapshot_has_ended(tmp_path: Path) -> None:
     store = Streamed(bytes(1000))
-    async with Raft.build(1, "127.0.0.1:0", store, quick_config(tmp_path)) as raft:
+    async with Raft.build(1, "127.0.0.1:0", store, quick_config(tmp_path, shutdown_snapshot_timeout=0)) as raft:
         await raft.propose(b"a=1")
         store.begun, store.ended = asyncio.Event(), 0  # the node has given up a snapshot while it started
         taken = asyncio.ensure_future(raft.snapshot())
