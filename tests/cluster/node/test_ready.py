@@ -64,7 +64,7 @@ class Told(KeyValue):
 
 
 async def test_apply_is_told_which_commands_the_log_had_at_the_start(tmp_path: Path) -> None:
-    async with one_node(tmp_path, Told()) as raft:
+    async with one_node(tmp_path, Told(), shutdown_snapshot_timeout=0) as raft:
         await raft.propose_many([b"a=1", b"b=2"])
         assert raft.store.told == {"a=1": False, "b=2": False}
     async with one_node(tmp_path, Told()) as raft:
