@@ -56,7 +56,7 @@ fn messages([leaf, issuer, root, key]: [Vec<u8>; 4]) -> Vec<String> {
         found.extend(key.kind().map(|kind| kind.to_string()));
     }
 
-    let algorithms = super::files::provider().signature_verification_algorithms.all;
+    let algorithms = super::loaded::provider().signature_verification_algorithms.all;
     let trust = Trust { cas: vec![root.into()], skipped: None, algorithms };
     let (chain, now) = (Chain::parse(&ders, 1), UnixTime::now());
     let host = ServerName::try_from("b.example").unwrap();

@@ -236,7 +236,7 @@ fn who_has_no_good_certificate_gets_nowhere_and_both_sides_say_why() {
         // A program that is not of this library connects without a certificate.
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap()).unwrap();
-        let config = rustls::ClientConfig::builder_with_provider(Arc::new(super::files::provider()))
+        let config = rustls::ClientConfig::builder_with_provider(Arc::new(super::loaded::provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

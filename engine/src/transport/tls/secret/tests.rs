@@ -69,13 +69,13 @@ fn replace(path: &Path, text: &str) {
 
 #[test]
 fn a_token_of_the_first_release_stays_valid() {
-    let secret = text::of_secret(&[7; 32]);
+    let secret = "raftify-secret-BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwdnr-9j";
     let issued = include_str!("first_release.token");
     run(async {
-        let host = node(&[("secret", &secret)]).await;
+        let host = node(&[("secret", secret)]).await;
         dial(&host.transport.local_addr(), tls(&[("token", issued)]).as_ref()).await.unwrap();
     });
-    assert_eq!(secret, "SECRET");
+    assert_eq!(text::to_secret(secret), Ok([7; 32]));
 }
 
 #[test]
