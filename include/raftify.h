@@ -1561,8 +1561,8 @@ uint32_t raftify_event_version(const struct raftify_event *event);
  *   most 2^63 - 1.
  * raft_addr: the host:port that other members connect to; UTF-8, borrowed for the call.
  * peers, peer_count: the cluster's initial members, including this node; borrowed for the call. Pass
- *   the same list to each of them. It is used only if the directory is empty. A node that is not in
- *   the list waits until a member adds it.
+ *   the same list to each of them. A new cluster starts once all its voters have answered, and a
+ *   cluster of one adds the listed voters. A new node that is not in the list waits until a member adds it.
  * peers_given: 1 to use `peers`, even if it is empty. 0 to give no list; peer_count must then be 0.
  *   With no list and an empty directory, node 1 bootstraps a single-node cluster, and any other node
  *   waits until a member adds it.
@@ -1636,6 +1636,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "overloaded" is true for 5 seconds after the node has rejected a call that waited until shortly before its
  * deadline, and "overload_timeouts" counts such calls on this node. "sustained_overload" is true if such
  * rejections have continued for 5 seconds, not counting calls with a timeout well below a second.
+ *
+ * "awaited_voters" is present while the node waits for voters in its peers: to bootstrap a cluster, or to add them to a
+ * cluster of one, which rejects writes until then. "error" says what to do.
  *
  * "failing_tasks":[{"name", "failures", "reason"}] is present while background tasks, such as "snapshot", keep
  * failing. "failures" counts the attempts since the last success. See also raftify_node_report_task.

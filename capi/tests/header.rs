@@ -282,6 +282,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         sustained_overload: false,
         overload_timeouts: 0,
         failing_tasks: vec![Default::default()],
+        awaited_voters: vec![2],
         other_code: [(2, String::new())].into(),
         canary: Some(raftify_engine::releases::CanaryStatus { difference: Default::default(), healing: false }),
         outvoted: Some(Default::default()),

@@ -149,13 +149,12 @@ fn s11_initial_learners_get_the_log_and_have_no_vote_until_they_are_promoted() {
 }
 
 /// Returns a world in which node 1 has begun alone and has data. It is now to be one of `nodes`
-/// members, and each of them is started with all of them as `peers`.
+/// members, and each of the others is started with all of them as `peers`.
 fn grown(seed: u64, nodes: u64) -> World {
     let mut world = World::scripted(seed, Profile::quiet(1));
     world.settle();
     world.done(1, 5);
     let peers: BTreeMap<u64, String> = (1..=nodes).map(|id| (id, format!("host:{id}"))).collect();
-    world.hosts.get_mut(&1).unwrap().given = peers.clone();
     world.crash(1, false, 20 * MILLI);
     for (id, addr) in peers.iter().filter(|(id, _)| **id != 1) {
         world.add_host(*id, addr.clone(), ClusterState::founding(&peers));
@@ -204,7 +203,7 @@ fn s11_founders_that_lost_most_directories_wait_for_a_member_that_has_the_data()
     for seed in 0..20 {
         let nodes = [3, 5][seed as usize % 2];
         let mut profile = Profile::quiet(nodes);
-        profile.config.founding_wait = Duration::from_secs(1);
+        profile.config.awaits_all_voters = true;
         let mut world = World::scripted(seed, profile);
         world.settle();
         world.done(1, 5);
@@ -215,6 +214,11 @@ fn s11_founders_that_lost_most_directories_wait_for_a_member_that_has_the_data()
         for id in &lost {
             world.lose_directory(*id);
             world.after(0, Event::Restart(*id));
+        }
+        world.run_for(30 * SECOND);
+        for id in &lost {
+            let status = world.hosts[id].life.as_ref().unwrap().core.status();
+            assert_eq!((status.role, status.term, &status.awaited_voters), (Role::Waiting, 1, &kept));
         }
         for id in &kept {
             let late = world.draws.node(*id).range(0, 800 * MILLI);
@@ -233,7 +237,7 @@ fn s11_founders_that_lost_most_directories_wait_for_a_member_that_has_the_data()
 #[test]
 fn s11_a_complete_set_of_founders_waits_for_nobody() {
     let mut profile = Profile::quiet(3);
-    profile.config.founding_wait = Duration::from_secs(3600);
+    (profile.config.founding_wait, profile.config.awaits_all_voters) = (Duration::from_secs(3600), true);
     let mut world = World::scripted(1, profile);
     world.settle();
     finish(&mut world);

@@ -22,6 +22,7 @@ mod doubts;
 mod failover;
 mod founding;
 mod fragments;
+mod growing;
 mod healthy;
 #[cfg(feature = "known-bugs")]
 mod known_bugs;

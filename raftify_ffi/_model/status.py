@@ -249,6 +249,9 @@ class Status:
     #: What the node requires of its callers: `"certificates"`, `"secret"`, `"secret_or_plaintext"` or `"plaintext"`.
     #: None if the node is not running, or is too old to report it.
     security: str | None = None
+    #: The voters in `peers` that this node waits for: to bootstrap a cluster, or to add them to a cluster of one, which
+    #: rejects writes until then. `error` says what to do.
+    awaited_voters: tuple[int, ...] = ()
 
     @property
     def is_leader(self) -> bool:
@@ -269,7 +272,7 @@ class Status:
         }
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        for name in ("shares", "failing_tasks", "slow_members"):
+        for name in ("shares", "failing_tasks", "slow_members", "awaited_voters"):
             if rows := facts.pop(name):
                 facts[name] = list(rows)
         for peer in facts["peers"].values():

@@ -39,16 +39,19 @@ async def wait_for_conditions(
         has_stopped = node.ended.is_set() or status.role is Role.STOPPED
         lacks_leader = leader and status.leader_id is None
         is_behind = applied is not None and status.applied_index < applied
+        lacks_voters = ready and bool(status.awaited_voters)
 
         # A stopped node serves no requests, but its store keeps what it has applied.
         if has_stopped and (leader or ready or is_behind):
             await asyncio.sleep(0)  # let other tasks run before raising
             reason = f": {status.error}" if status.error else ""
             raise node.explain(Closed(f"{node.name} has stopped{reason}"))
-        if not lacks_leader and not is_behind:
+        if not (lacks_leader or is_behind or lacks_voters):
             return status
 
         left = remaining(limit, begun)
+        if left == 0 and lacks_voters:
+            raise NoLeader(f"{node.name} was not ready within {limit:g} s: {status.error}", retryable=True)
         if left == 0 and lacks_leader:
             raise NoLeader(f"no leader within {limit:g} s: {awaited(status, peers or {})}", retryable=True)
         if left == 0:

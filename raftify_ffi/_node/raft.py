@@ -152,10 +152,11 @@ class Raft(Generic[S]):
     ) -> Raft[T]:
         """Creates a node without starting it. Start it with `async with` or `run()`.
 
-        If the node's directory under `cfg.log_dir` holds data, the node resumes as the member it was, regardless of
-        `peers`. If the directory is empty, `peers` decides how the node starts:
+        If the node's directory under `cfg.log_dir` holds data, the node resumes as the member it was. If it is the
+        only voter, it adds the other voters in `peers`, and rejects writes until then. If the directory is empty,
+        `peers` decides how the node starts:
 
-        - This node and others: the node is an initial member of a new cluster.
+        - This node and others: the node is an initial member of a new cluster, which starts once all its voters have.
         - Only this node: it bootstraps a single-node cluster.
         - Only other nodes, or an empty mapping: it waits to be added to a cluster, and uses the peers as contacts.
         - `None`: node 1 bootstraps a single-node cluster. Any other node waits to be added.
@@ -677,8 +678,9 @@ class Raft(Generic[S]):
                 own log.
             applied: Wait until the store has applied every command up to this index.
             timeout: The deadline in seconds, or None for no limit.
-            ready: Wait until the store has applied everything that was committed when the node started. Once true,
-                this stays true, so it suits a load balancer's probe, even with `timeout=0`.
+            ready: Wait until the store has applied everything that was committed when the node started, and a
+                cluster of one has added the voters in its `peers`. Once true, this stays true, so it suits a load
+                balancer's probe, even with `timeout=0`.
 
         Raises:
             NoLeader: No leader was found before the deadline.

@@ -40,10 +40,7 @@ def awaited(status: Status, nodes: Mapping[int, str]) -> str:
         advice = _advice_for_missing(others)
         return f"{name} is waiting for a majority, {majority} of {len(status.voters)} voters; {advice}"
     if missing and status.role is Role.WAITING:
-        return (
-            f"{name} has a majority, and is waiting a few seconds for {_either(missing)} before it bootstraps the "
-            "cluster"
-        )
+        return f"{name} is waiting for a leader to admit it; {_advice_for_missing(others)}"
     return f"{name} is waiting for a leader to be elected"
 
 

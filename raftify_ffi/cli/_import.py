@@ -55,8 +55,8 @@ def sentences(report: Mapping[str, Any]) -> Iterator[str]:
     joining = ", ".join(map(str, report["joining"]))
     if joining:
         yield (
-            f"start this node, then start node {joining} with empty directories, one at a time; each becomes a voter "
-            "once it has caught up"
+            f"start this node, then start node {joining} with empty directories; the cluster accepts writes once "
+            "they have caught up"
         )
     else:
         yield "start this node; then add other nodes with: raftify_cli member add"

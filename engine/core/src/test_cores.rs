@@ -69,7 +69,7 @@ pub fn log(snapshot: Option<SnapshotMeta>, cluster: (u64, ClusterState), last_in
 pub fn options(log: LogState) -> CoreOptions {
     let node_id = log.identity.node_id;
     CoreOptions {
-        config: Config { founding_wait: Duration::ZERO, ..Config::default() },
+        config: Config { founding_wait: Duration::ZERO, awaits_all_voters: false, ..Config::default() },
         node_id,
         addr: format!("h:{node_id}"),
         initial: founders(),

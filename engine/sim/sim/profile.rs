@@ -389,6 +389,7 @@ impl Profile {
             profile.config.tail_bytes = pick(rng, &[0, 2000, 20_000]);
         }
         profile.config.founding_wait = Duration::from_millis(pick(rng, &[0, 0, 1000]));
+        profile.config.awaits_all_voters = !profile.config.founding_wait.is_zero();
         // Where nodes are started one after the other, a majority founds the cluster without the
         // late ones. If its leader is cut off at once, the others found the cluster again.
         if rng.chance(0.2) {
@@ -533,7 +534,12 @@ fn soon() -> u64 {
 /// Returns the defaults without the wait of founders and without draining, since scripts that are
 /// older than these settings had neither.
 fn plain() -> Config {
-    Config { founding_wait: Duration::ZERO, drain_timeout: Duration::ZERO, ..Config::default() }
+    Config {
+        founding_wait: Duration::ZERO,
+        awaits_all_voters: false,
+        drain_timeout: Duration::ZERO,
+        ..Config::default()
+    }
 }
 
 fn draw_config(rng: &mut raftify_core::Rng, config: &mut Config) {
@@ -595,6 +601,7 @@ mod settings {
             ("tail_bytes", config.tail_bytes.to_string()),
             ("drain_timeout", seconds(config.drain_timeout)),
             ("founding_wait", seconds(config.founding_wait)),
+            ("awaits_all_voters", config.awaits_all_voters.to_string()),
             ("roll_call_interval", seconds(config.roll_call_interval)),
             ("activate_versions", config.activate_versions.to_string()),
             ("format", config.format.to_string()),
@@ -621,6 +628,7 @@ mod settings {
                 "machine_batch_entries" => config.machine_batch_entries = number(),
                 "machine_batch_bytes" => config.machine_batch_bytes = number(),
                 "tail_bytes" => config.tail_bytes = number(),
+                "awaits_all_voters" => config.awaits_all_voters = value.parse().expect("true or false"),
                 "founding_wait" => {
                     config.founding_wait = std::time::Duration::from_secs_f64(value.parse().expect("seconds"));
                 }

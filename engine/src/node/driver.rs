@@ -755,6 +755,7 @@ impl Driver {
             status.uptime = None;
             (status.overloaded, status.sustained_overload) = (false, false);
             status.failing_tasks.clear();
+            status.awaited_voters.clear();
             status.slow_members.clear();
             for peer in status.peers.values_mut() {
                 (peer.connected, peer.match_index, peer.lag) = (false, None, None);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use super::options::NodeOptions;
 use super::predecessor::reject_unimported_data;
@@ -18,6 +18,7 @@ use crate::log::outcome_files::{self, Page};
 use crate::log::{
     DirectoryLock, Identity, LogOptions, LogReader, LogState, LogWriter, NewLog, SnapshotMeta, open_or_create,
 };
+use crate::log_state::LogWrite;
 use crate::snapshots::{SnapshotDir, replaced};
 use crate::status::Event;
 use crate::sys::paths;
@@ -188,18 +189,44 @@ pub(super) fn peers_notice(options: &NodeOptions, opened: &Opened) -> Option<(sl
         );
         return Some((if is_mistake { slog::Level::Warning } else { slog::Level::Info }, text));
     }
-    let is_unknown = |peer: NodeId| cluster.member(peer).is_none() && !cluster.is_removed(peer);
+    // A cluster of one adds the listed voters itself.
+    let is_added = |peer: NodeId| cluster.voters == [id] && !options.config.initial_learners.contains(&peer);
+    let is_unknown = |peer: NodeId| cluster.member(peer).is_none() && !cluster.is_removed(peer) && !is_added(peer);
     let (peer, addr) = options.peers.iter().flatten().find(|(peer, _)| **peer != id && is_unknown(**peer))?;
     let members: Vec<String> = cluster.members().iter().map(|member| member.id.to_string()).collect();
     let text = format!(
-        "node {peer} is in peers, but not in the cluster that {} holds (members: {}), and peers only applies to an \
-         empty directory. Unless it has joined since, start it and run: raftify_cli member add {} {peer} {addr}. \
+        "node {peer} is in peers, but not in the cluster that {} holds (members: {}), which does not add it \
+         automatically. Unless it has joined since, start it and run: raftify_cli member add {} {peer} {addr}{}. \
          During development, you can delete the directories of all nodes instead",
         opened.directory.display(),
         members.join(", "),
-        options.raft_addr
+        options.raft_addr,
+        if options.config.initial_learners.contains(peer) { " --learner" } else { "" }
     );
     Some((slog::Level::Warning, text))
+}
+
+/// Whether `founding` has only some of the `stored` initial members, as after the advice to start without the others.
+fn omits_members(founding: &ClusterState, stored: &ClusterState) -> bool {
+    let members = founding.members();
+    (1..stored.members().len()).contains(&members.len()) && members.iter().all(|it| stored.member(it.id) == Some(it))
+}
+
+/// Gives other initial members to a directory that has neither voted nor received an entry.
+fn replace_founding(
+    state: &mut LogState,
+    writer: &mut dyn LogWriter,
+    founding: &ClusterState,
+    cluster_id: &str,
+) -> Result<()> {
+    state.identity.digest = founding_digest(cluster_id, founding);
+    (_, state.cluster, state.snapshot) = new_log(founding);
+    writer.write(&[LogWrite {
+        identity: Some(state.identity.clone()),
+        cluster: Some(Arc::new(state.cluster.clone())),
+        snapshot: state.snapshot.clone().map(Arc::new),
+        ..LogWrite::default()
+    }])
 }
 
 pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
@@ -223,7 +250,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         machine_applied: options.machine_applied,
         ..LogOptions::of(options.node_id)
     };
-    let opened = open_or_create(&dir, &log_options, || {
+    let mut opened = open_or_create(&dir, &log_options, || {
         if let Some(why) = founding.members().iter().find_map(|member| too_high(member.id)) {
             return Err(Error::config("peers", why));
         }
@@ -258,6 +285,9 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         ));
     }
     let fresh = state.identity.incarnation.is_none() && founder_is_fresh(&state.hard_state, state.last_index);
+    if fresh && options.peers.is_some() && omits_members(&founding, &state.cluster.cluster) {
+        replace_founding(&mut state, opened.writer.as_mut(), &founding, &options.config.cluster_id)?;
+    }
     // A node that bootstraps a single-member cluster may change its address.
     let born_with = state.cluster.cluster.members();
     let alone = founding.members().len() == 1 && born_with.len() == 1;

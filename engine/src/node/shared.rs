@@ -69,6 +69,7 @@ impl NodeShared {
             sustained_overload: false,
             overload_timeouts: 0,
             failing_tasks: Vec::new(),
+            awaited_voters: Vec::new(),
         };
         NodeShared {
             status: Mutex::new(status),

@@ -84,15 +84,15 @@ fn the_other_members_join_empty_and_become_voters() {
     assert_eq!(state.cluster.cluster.next_id, 10, "no id of the old cluster is given to another node");
 
     let first = Ours::start(new.path(), 1, &one, &peers);
-    first.propose(b"alone");
+    until("node 1 waits for node 2", || first.node.status().learners == [2]);
     let status = first.node.status();
-    assert_eq!((status.voters, status.learners), (vec![1], vec![2]));
+    assert_eq!((status.voters, status.awaited_voters), (vec![1], vec![2]));
     let second = Ours::start(new.path(), 2, &two, &[(1, &one)]);
     until("node 2 is a voter", || first.node.status().voters == [1, 2]);
     first.propose(b"together");
     until("node 2 has applied it", || second.lines().last().is_some_and(|line| line == b"together"));
     assert_eq!(second.lines(), first.lines());
-    assert_eq!(first.lines().len(), 11);
+    assert_eq!(first.lines().len(), 10);
     second.close();
     first.close();
 }

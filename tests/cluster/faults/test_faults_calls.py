@@ -56,8 +56,9 @@ async def test_without_a_leader_every_call_ends_as_not_done(tmp_path: Path) -> N
             assert (told.value.committed, told.value.retryable) == ((False, True) if is_known else (None, False))
         # Without a deadline, the call waits until there is a leader.
         waiting = asyncio.create_task(raft.propose(b"a=1", timeout=None))
-        second = Raft.build(2, addrs[1], KeyValue(), quick_config(tmp_path), dict(enumerate(addrs, 1)))
-        async with second:
+        peers = dict(enumerate(addrs, 1))
+        second, third = (Raft.build(one, peers[one], KeyValue(), quick_config(tmp_path), peers) for one in (2, 3))
+        async with second, third:
             assert await asyncio.wait_for(waiting, TIMEOUT) == b""
 
 

@@ -20,7 +20,7 @@ from raftify_ffi import (
     StorageError,
     WrongDirectory,
 )
-from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from support.harness import free_addrs, nodes_at, nodes_in_one_loop, one_node, quick_config, wait_settled
 from support.polling import TIMEOUT
 from support.state_machines.stores import Journal, KeyValue
 
@@ -37,6 +37,8 @@ def build(tmp_path: Path, **changes: Any) -> Raft[Any]:
 async def test_an_address_in_use_is_named_and_the_others_keep_their_leader(tmp_path: Path) -> None:
     """The node that cannot listen does not campaign either."""
     addrs = dict(enumerate(free_addrs(3), 1))
+    async with nodes_at(tmp_path, addrs, lambda _: Journal()) as rafts:
+        await wait_settled(rafts)
     host, _, port = addrs[3].rpartition(":")
     with socket.socket() as taken:
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -80,6 +80,6 @@ async def test_one_of_two_voters_moves_by_restarting_as_the_error_advises(tmp_pa
 
         await moving.close()
         moved = await start(2, new_addr)
-        await moved.propose(b"a=1")
-        await leader.members.update_address(2, new_addr)
+        await moved.members.update_address(2, new_addr)
+        await leader.propose(b"a=1")
         assert leader.status.peers[2].addr == new_addr

@@ -51,7 +51,8 @@ async def test_nodes_whose_peers_have_a_cluster_already_found_no_other_and_say_h
     async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path)) as alone:
         await alone.propose(b"a=1")
     async with AsyncExitStack() as stack:
-        first, *others = await start(stack, tmp_path, peers, 1, 2, 3)
+        (first,) = await start(stack, tmp_path, {1: peers[1]}, 1)
+        others = await start(stack, tmp_path, peers, 2, 3)
         await first.wait_for(leader=True, timeout=TIMEOUT)
         for raft in others:
             remedy = f"raftify_cli member add {peers[1]} {raft.node_id} {raft.addr}"
@@ -85,7 +86,7 @@ async def test_two_that_lost_their_directories_found_nothing_before_the_third_on
         directory.rename(tmp_path / f"lost-{i}")
     async with AsyncExitStack() as stack:
         new = await start(stack, tmp_path, peers, *lost)
-        reason = f"waiting up to 10 s for node 1 at {peers[1]}"
+        reason = f"waiting for node 1 at {peers[1]}, because a new cluster starts only when"
         await times_out(lambda timeout: new[0].propose(b"a=2", timeout=timeout), NoLeader, reason, first=2.0)
         (kept,) = await start(stack, tmp_path, peers, 1)
         for raft in new:
@@ -98,6 +99,36 @@ async def test_two_that_lost_their_directories_found_nothing_before_the_third_on
         assert await kept.read(lambda store: store.data, timeout=TIMEOUT) == {"a": "1"}
 
 
+@pytest.mark.parametrize("log_engine", ["segment", "lmdb"])
+async def test_initial_voters_name_a_missing_one_and_start_without_it_once_it_is_unlisted(
+    tmp_path: Path, log_engine: str
+) -> None:
+    peers = dict(enumerate(free_addrs(3), start=1))
+    async with AsyncExitStack() as stack:
+        first, _ = await start(stack, tmp_path, peers, 1, 2, log_engine=log_engine)
+        await until(lambda: first.status.awaited_voters == (3,))
+        assert f"waiting for node 3 at {peers[3]}, because" in await trouble(first, "remove them from peers")
+        assert (await first.readyz(timeout=0.1))[0] == 503
+
+    present = {1: peers[1], 2: peers[2]}
+    for previous in (b"", b"1"):
+        async with AsyncExitStack() as stack:
+            first, _ = await start(stack, tmp_path, present, 1, 2, log_engine=log_engine)
+            assert await first.propose(b"a=1", timeout=TIMEOUT) == previous
+            assert first.status.voters == (1, 2)
+
+
+async def test_the_last_initial_voter_can_join_with_a_ticket(tmp_path: Path) -> None:
+    peers = dict(enumerate(free_addrs(3), start=1))
+    async with AsyncExitStack() as stack:
+        await start(stack, tmp_path, peers, 1, 2)
+        joined = await Raft.join_cluster(
+            peers[3], KeyValue(), quick_config(tmp_path), seeds=[peers[1]], timeout=TIMEOUT
+        )
+        stack.push_async_callback(joined.close)
+        assert (joined.node_id, await joined.propose(b"a=1", timeout=TIMEOUT)) == (3, b"")
+
+
 @pytest.mark.deep
 async def test_members_of_a_new_cluster_and_one_that_has_the_old_data_both_say_so(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -107,12 +138,16 @@ async def test_members_of_a_new_cluster_and_one_that_has_the_old_data_both_say_s
     for node_id in [2, 3]:
         shutil.rmtree(tmp_path / f"node-{node_id}")
     async with AsyncExitStack() as stack:
+        # Node 1 runs without its volume for a while.
+        (empty,) = await start(stack, tmp_path / "empty", peers, 1)
         new = await start(stack, tmp_path, peers, 2, 3)
-        assert await new[0].propose(b"b=1", timeout=TIMEOUT) == b""
+        for raft in (empty, *new):
+            await raft.propose(b"b=1", timeout=TIMEOUT)
+        await empty.close()
         (kept,) = await start(stack, tmp_path, peers, 1)
         for raft in [kept, *new]:
-            said = await trouble(raft, "still has")
-            for part in ["there are two clusters", "node 1", "start them with their previous directories"]:
+            said = await trouble(raft, "there are two clusters")
+            for part in ["node 1", "keep the one that has your data"]:
                 assert part in said, said
             assert await levels_logged(caplog, raft, said) == [logging.WARNING], caplog.text
         with pytest.raises(NoLeader, match="there are two clusters"):

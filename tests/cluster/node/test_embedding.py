@@ -9,8 +9,10 @@ import pytest
 
 from raftify_ffi import (
     DirectoryInUse,
+    InitialRole,
     InvalidArgument,
     MachineFailed,
+    Peer,
     Raft,
     RaftServiceClient,
     RaftTimeout,
@@ -91,8 +93,9 @@ async def test_ignored_and_empty_peers_get_a_warning(tmp_path, caplog):
     async with Raft.build(1, peers[1], Accounts(), quick_config(tmp_path)) as raft:
         await raft.call(Accounts.deposit, "ann")
     assert not warnings_in(caplog)
-    async with Raft.build(1, peers[1], Accounts(), quick_config(tmp_path), peers) as raft:
-        assert f"member add {peers[1]} 2 {peers[2]}" in warnings_in(caplog)[0]
+    listed = {**peers, 2: Peer(peers[2], InitialRole.LEARNER)}
+    async with Raft.build(1, peers[1], Accounts(), quick_config(tmp_path), listed) as raft:
+        assert f"member add {peers[1]} 2 {peers[2]} --learner" in warnings_in(caplog)[0]
         async with Raft.build(2, peers[2], Accounts(), quick_config(tmp_path), peers) as second:
             await until(lambda: any(text.startswith("a cluster already exists") for text in warnings_in(caplog)))
             await raft.members.add(2, peers[2])

@@ -15,9 +15,11 @@ import pytest
 from raftify_ffi import (
     Applied,
     FormatTooNew,
+    InitialRole,
     InvalidArgument,
     LibraryFormat,
     MembershipError,
+    Peer,
     Raft,
     RaftServiceClient,
     cli_main,
@@ -96,11 +98,12 @@ async def test_new_cluster_applies_its_first_command_in_the_newest_common_format
         assert (format.active, format.supported) == (2, {1: 3, 2: 2, 3: 3})
 
 
-async def test_new_cluster_does_not_wait_for_an_absent_member_and_rejects_its_older_release(tmp_path: Path) -> None:
-    peers = dict(enumerate(free_addrs(3), 1))
+async def test_new_cluster_does_not_wait_for_an_absent_learner_and_rejects_its_older_release(tmp_path: Path) -> None:
+    one, two, three = free_addrs(3)
+    peers = {1: one, 2: two, 3: Peer(three, InitialRole.LEARNER)}
 
     def node(node_id: int, store: Recorder) -> Raft[Recorder]:
-        return Raft.build(node_id, peers[node_id], store, quick_config(tmp_path), peers)
+        return Raft.build(node_id, str(peers[node_id]), store, quick_config(tmp_path), peers)
 
     async with node(1, NEW()) as first, node(2, NEW()):
         assert await first.propose(b"first") == b"2"

@@ -60,7 +60,8 @@ async def test_a_name_that_does_not_resolve_is_not_reported_as_a_stopped_node(tm
         await until(lambda: "lookup" in (raft.status.peers[2].connection_error or ""))
         assert raft.status.peers[3].connection_error is None
 
-        with pytest.raises(NoLeader, match=f"start node 3 at {stopped}; cannot connect to node 2 .*lookup"):
+        # Node 2 has answered, because it can dial node 1.
+        with pytest.raises(NoLeader, match=f"waiting for .*node 3 at {stopped}, .*cannot connect to node 2 .*lookup"):
             await raft.wait_for(leader=True, timeout=0.01)
 
         words = "status", f"{own},{running}", "-o", "table"

@@ -112,6 +112,8 @@ async def test_a_copy_of_a_running_member_stops_and_stays_stopped(tmp_path: Path
         shutil.rmtree(site.root / "copy")
         shutil.copytree(site.root / "live" / "node-2", site.root / "copy" / "node-2")
         site.live[2] = await site.start("copy", 2, new[2], given)
+        if given is None:
+            await site.live[1].members.update_address(2, new[2])
         await site.wait_until_recorded(2, new[2])
         await site.check_original()
 
@@ -231,6 +233,8 @@ async def test_a_member_keeps_working_through_quick_restarts_moves_and_renames(t
         for addr, peers, settings in starts:
             await site.live[member].close()
             site.live[member] = await site.start("live", member, addr, peers, **settings)
+            if peers is None:
+                await site.live[member].members.update_address(member, addr)
             await site.wait_until_recorded(member, addr)
             assert await site.live[member].propose(b"owner=production") == b"production"
         await site.check_original()

@@ -135,7 +135,7 @@ async def test_setting_the_version_of_a_new_cluster_waits_for_its_state(tmp_path
 async def test_a_timeout_of_set_version_says_what_the_node_waits_for(tmp_path: Path) -> None:
     peers = dict(enumerate(free_addrs(3), 1))
     async with Raft.build(1, peers[1], DatedDiary(), quick_config(tmp_path), peers=peers) as raft:
-        with pytest.raises(RaftTimeout, match=r"node 1 was not ready within 0\.5 s: .* a majority of the voters"):
+        with pytest.raises(RaftTimeout, match=r"node 1 was not ready within 0\.5 s: .* is waiting for node 2"):
             await raft.set_version(2, timeout=0.5)
 
 

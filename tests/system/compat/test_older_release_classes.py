@@ -38,8 +38,7 @@ def test_a_member_of_the_other_release_starts_with_an_empty_directory(tmp_path: 
     with ProcessCluster(tmp_path, program(is_upgraded), start=False) as cluster:
         cluster[1].start(settle=False)
         # If all founders ran this release, the new cluster would start in format 9, because the class has alarms.
-        cluster[2].start(program(is_upgraded=False))
-        ring_on_each_node(cluster)
+        cluster[2].start(program(is_upgraded=False), settle=False)
         cluster[3].start(program(not is_upgraded))
         ring_on_each_node(cluster)
 

@@ -158,6 +158,7 @@ async def test_a_node_does_not_begin_without_its_old_data_and_says_how_it_comes_
         config = compat.Config(log_dir=new_dir, initial_peers=peers, request_timeout=TIMEOUT)
         raft = compat.Raft.bootstrap(node_id, addr, Pairs(), config)
         nodes.append((raft, raft.run()))
+    for node_id, addr in peers.items():
         async with raftify_ffi.RaftServiceClient.connect(addr) as client:
             await client.propose(json.dumps([f"of {node_id}", "new"]).encode(), timeout=TIMEOUT)
     known = {**{f"k{n}": str(n) for n in range(2, 6)}, "of 1": "new", "of 2": "new", "of 3": "new"}

@@ -178,7 +178,7 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(workspace: Workspac
                 here.mkdir()
             case "ENTRYPOINT":
                 with Process([*json.loads(inside(rest)), "1"], here, environment) as node:
-                    node.wait_for_line("node 1 is waiting for a majority")
+                    node.wait_for_line("node 1 is waiting for node 2")
                     node.interrupt(signal.SIGTERM)
                     assert node.wait(TIMEOUT) == 0
                 break
@@ -195,7 +195,7 @@ def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(workspace:
     systemd = ["curl", *shlex.split(workspace.adapt(code_of("probe with systemd")))[1:]]
     serve = "raftify_cli serve --peers 1=127.0.0.1:7001,2=127.0.0.1:7002"
     with workspace.start(f"{serve} --http 127.0.0.1:8001") as first:
-        first.wait_for_line("waiting for a majority")
+        first.wait_for_line("node 1 is waiting for node 2")
         failed = run_command(docker, workspace.directory, workspace.environment())
         assert (failed.returncode, "503" in failed.stderr) == (1, True)
         with Process(systemd, workspace.directory) as waiting, workspace.start(f"{serve} --id 2"):

@@ -43,7 +43,7 @@ def test_a_node_that_is_alone_names_the_others_and_ends_on_ctrl_c_without_a_trac
     nodes = dict(enumerate(free_addrs(3), start=1))
     with start(tmp_path, 1, nodes) as process:
         process.wait_for_line(
-            f"WARNING node 1 is waiting for a majority, 2 of 3 voters; start node 2 at {nodes[2]} or node 3 at {nodes[3]}",
+            f"WARNING node 1 is waiting for node 2 at {nodes[2]} and node 3 at {nodes[3]}, because",
         )
         process.interrupt(signal.SIGINT)
         assert process.wait(TIMEOUT) == 0

@@ -82,7 +82,7 @@ async def test_a_changed_level_of_the_log_counts_while_the_node_runs(
 async def test_a_node_without_a_leader_says_for_whom_it_waits(tmp_path: Path) -> None:
     peers = dict(enumerate(free_addrs(2), start=1))
     async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path), peers) as raft:
-        reason = f"is waiting for a majority, 2 of 2 voters; start node 2 at {peers[2]}"
+        reason = f"is waiting for node 2 at {peers[2]}, because a new cluster starts only when"
         await times_out(lambda timeout: raft.wait_for(leader=True, timeout=timeout), NoLeader, reason)
 
 

@@ -30,7 +30,7 @@ NODES = {1: "a:1", 2: "b:2", 3: "c:3"}
         ({"voters": (1, 2, 3), "peers": PEERS}, "node 1 is waiting for a majority, 2 of 3 voters; start node 2 at b:2 or node 3 at c:3"),
         (
             {"voters": (1, 2, 3), "peers": {**PEERS, 2: PeerStatus("b:2", connected=True)}},
-            "node 1 has a majority, and is waiting a few seconds for node 3 at c:3 before it bootstraps the cluster",
+            "node 1 is waiting for a leader to admit it; start node 3 at c:3",
         ),
         (
             {"voters": (1, 2, 3), "peers": {**PEERS, 2: PeerStatus("b:2", refused="the initial members differ")}},

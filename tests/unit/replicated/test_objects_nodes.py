@@ -129,7 +129,7 @@ async def test_calls_that_wait_for_the_first_state_end_with_the_node(tmp_path: P
     peers = dict(enumerate(free_addrs(3), start=1))
     raft = Raft.build(1, peers[1], Accounts(), quick_config(tmp_path), peers)
     await raft.run()
-    reason = r"initial state of Accounts yet: node 1 is waiting for.* start node 2 at"
+    reason = r"initial state of Accounts yet: node 1 is waiting for node 2 at"
     await times_out(lambda timeout: raft.within(timeout).call(Accounts.deposit, "ann"), RaftTimeout, reason)
     calls = [
         asyncio.ensure_future(raft.within(None).call(Accounts.deposit, "ann")),

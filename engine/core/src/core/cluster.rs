@@ -96,6 +96,10 @@ impl Core {
     }
 
     pub(super) fn use_ticket(&mut self, ticket: &Ticket) -> Result<()> {
+        if ticket.incarnation.is_empty() && ticket.peers.contains_key(&self.local.id) {
+            // This is an initial member of a cluster that waits for it, and gets its id only at the bootstrap.
+            return Ok(());
+        }
         let incarnation = u128::from_str_radix(&ticket.incarnation, 16).map(Uid).map_err(|_| {
             Error::not_done(
                 ErrorCode::InvalidArgument,

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::Core;
+use crate::local::Local;
 use crate::peers::copies::{
     Original, Probe, Screening, former_address_is_in_use, is_a_copy, is_an_old_directory, is_taken_for_a_copy,
 };
 use crate::peers::left_behind::{
     Departure, after_handshake, earlier_peers, has_departed, may_have_departed, recorded_addresses,
 };
+use crate::peers::moves::is_confirmed_by_member;
 use crate::peers::original::{Contest, ReceivedRefusal, Standing};
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::error::{Error, ErrorCode};
@@ -34,16 +36,41 @@ impl Core {
         }
     }
 
-    /// Stores this start's `peers`, in the same write as any addresses that it leaves behind.
+    /// Stores this start's `peers` and address, in the same write as any addresses that it leaves behind.
     fn store_peers(&mut self) {
-        if self.local.given.is_empty() || self.local.identity.past.peers == self.local.given {
+        let Local { id, addr, given, identity, .. } = &mut self.local;
+        let mut peers = if given.is_empty() { identity.past.peers.clone() } else { given.clone() };
+        peers.insert(*id, addr.clone());
+        if self.peers.has_unconfirmed_move || identity.past.peers == peers {
             return;
         }
-        self.local.identity.past.peers.clone_from(&self.local.given);
+        identity.past.peers = peers;
         // A node that is not in a cluster yet writes its identity when it joins one.
         if self.local.identity.incarnation.is_some() {
             self.writes.extra().identity = Some(self.local.identity.clone());
         }
+    }
+
+    /// Lets a node at a new address contact the members (S55, listed peers).
+    pub(super) fn confirm_move(&mut self) {
+        if std::mem::take(&mut self.peers.has_unconfirmed_move) {
+            self.store_peers();
+            self.peers.update_dialled_peers(&self.local, &mut self.out);
+        }
+    }
+
+    /// Confirms this node's move, if a member has dialled it with this `Hello`.
+    pub(super) fn review_move(&mut self, hello: &Hello) {
+        if !self.peers.has_unconfirmed_move || !is_confirmed_by_member(&self.local, hello) {
+            return;
+        }
+        let recorded = recorded_addresses(&self.local.cluster);
+        if hello.left_behind.get(&self.local.id) == recorded.get(&self.local.id) {
+            // The sender may be a copy too, so this node follows it away from the recorded addresses.
+            self.peers.depart(&Departure { is_new: true, ..Departure::default() });
+            self.set_left_behind(recorded);
+        }
+        self.confirm_move();
     }
 
     /// Leaves behind the new addresses of an entry from before this node departed. It was in this node's log already, or in

@@ -6,6 +6,7 @@ use super::Core;
 use super::propose::Proposed;
 use crate::disk::admission::{Admission, room_for};
 use crate::membership::change::Change;
+use crate::peers::newcomers::is_growing;
 use crate::prepare::departures::earlier_report;
 use crate::prepare::routes::ForwardRoute;
 use crate::requests::forward::{check_forwarded_size, forwarded_candidate};
@@ -50,7 +51,10 @@ impl Core {
             return;
         }
         let mut answer = ForwardAnswer { start: forward.start, number: forward.number, ..Default::default() };
-        if !self.takes_proposals() || forward.term != self.consensus.term() || self.local.not_serving().is_some() {
+        let mut kinds = forward.proposals.iter().filter_map(|proposal| EntryKind::from_number(proposal.kind));
+        let awaits_growth = is_growing(&self.local) && kinds.any(EntryKind::is_command);
+        let is_serving = self.takes_proposals() && self.local.not_serving().is_none();
+        if !is_serving || awaits_growth || forward.term != self.consensus.term() {
             self.forwards.answer(&self.local, &mut self.out, from, answer);
             return;
         }
@@ -166,7 +170,7 @@ impl Core {
             (_, Some(command)) => self.propose_admin(command, origin),
             (Some(EntryKind::ChangeMembers), _) => {
                 let change = Change::decode(data).map_err(|e| invalid(format!("the change cannot be read: {e}")))?;
-                self.propose_change(&change, origin)
+                self.propose_requested_change(&change, origin)
             }
             (Some(EntryKind::TransferLeader), _) => self
                 .transfers

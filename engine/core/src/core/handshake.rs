@@ -110,6 +110,7 @@ impl Core {
         if let Some(refusal) = self.refusal_of_copy(hello) {
             return refusal;
         }
+        self.review_move(hello);
         if let Some(place) = place_of(&self.local, hello) {
             self.peers.meet(&self.local, &mut self.consensus, &mut self.out, place, hello);
         }

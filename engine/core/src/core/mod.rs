@@ -52,6 +52,7 @@ use crate::library_format::FormatProposal;
 use crate::local::Local;
 use crate::log_time::LogTime;
 use crate::machine_versions::Program;
+use crate::membership::growth::Growth;
 use crate::membership::own_address::OwnAddress;
 use crate::peers::older_copies::OlderCopies;
 use crate::peers::roll_calls::RollCalls;
@@ -120,6 +121,7 @@ pub struct Core {
     pub(crate) roll_calls: RollCalls,
     pub(crate) older_copies: OlderCopies,
     pub(crate) own_address: OwnAddress,
+    pub(crate) growth: Growth,
 
     /// Set by the driver, and only shown in the status.
     pub security: Option<SecurityStatus>,

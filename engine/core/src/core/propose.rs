@@ -9,6 +9,7 @@ use crate::log_cache::entry_bytes;
 use crate::membership::change::Change;
 use crate::membership::propose::{ChangePlan, plan_change};
 use crate::own_entries::{OwnEntries, Planned};
+use crate::peers::newcomers::is_growing;
 use crate::prepare::hold_or_log::LogEnd;
 use crate::requests::leader_transfer::Cause;
 use crate::requests::operation::Operation;
@@ -70,6 +71,16 @@ impl Core {
     /// Passes all waiting proposals to the leader: as one MsgPropose if this node leads, and otherwise as
     /// forwards.
     pub(super) fn flush_proposals(&mut self) {
+        if !is_growing(&self.local) {
+            return self.flush_unsent();
+        }
+        // Commands wait as they do without a leader (S55, listed peers).
+        let commands = self.requests.take_unsent_commands();
+        self.flush_unsent();
+        self.requests.return_unsent(commands);
+    }
+
+    fn flush_unsent(&mut self) {
         if !self.requests.has_unsent() {
             return;
         }
@@ -177,7 +188,7 @@ impl Core {
         let Some(pending) = self.requests.get(request) else { return };
         let origin = self.local.origin(request);
         let proposed = match &pending.operation {
-            Operation::Change(change) => self.propose_change(&change.clone(), origin),
+            Operation::Change(change) => self.propose_requested_change(&change.clone(), origin),
             Operation::Admin(command) => self.propose_admin(*command, origin),
             Operation::Transfer(to) => {
                 let Core { local, consensus, peers, transfers, .. } = self;
@@ -230,6 +241,12 @@ impl Core {
                 self.fail(Error::unknown(ErrorCode::Internal, text));
             }
         }
+    }
+
+    pub(super) fn propose_requested_change(&mut self, change: &Change, origin: Origin) -> Result<Proposed> {
+        let proposed = self.propose_change(change, origin)?;
+        self.growth.note_request(&self.local, change);
+        Ok(proposed)
     }
 
     pub(super) fn propose_change(&mut self, change: &Change, origin: Origin) -> Result<Proposed> {

@@ -26,6 +26,7 @@ use crate::machine_versions::Program;
 use crate::membership::own_address::OwnAddress;
 use crate::peers::bootstrap;
 use crate::peers::handshake::was_removed;
+use crate::peers::moves::{changed_members, needs_confirmation};
 use crate::peers::older_copies::OlderCopies;
 use crate::peers::roll_calls::RollCalls;
 use crate::peers::table::PeerTable;
@@ -165,6 +166,7 @@ impl Core {
         let timer = ElectionTimer::new(&log, &entries, &given);
         let roll_calls = RollCalls::new(&entries, hard_state.commit, now);
         let program = Program::new(&entries);
+        let changed_members = changed_members(&entries);
         let (term, commit_index) = (hard_state.term, hard_state.commit);
         let older_copies = OlderCopies::new(config.accept_older_copy, now);
         let mut log_cache = LogCache::new(&log, hard_state.clone(), cluster.conf_state(), entries);
@@ -249,6 +251,7 @@ impl Core {
             older_copies,
             own_address,
             security: None,
+            growth: Default::default(),
             certificate_expires: None,
             certificate_renewal_due: None,
             certificate_path: None,
@@ -267,6 +270,7 @@ impl Core {
         if let Some(snapshot) = replayed {
             core.local.cluster_history.push_front((snapshot.index, Arc::new(snapshot.cluster)));
         }
+        core.peers.has_unconfirmed_move = needs_confirmation(&core.local, &changed_members);
         core.plan_departure();
         core.peers.update_dialled_peers(&core.local, &mut core.out);
         core.program.check_support(&core.local, &core.pipeline, &mut core.requests, &mut core.out);

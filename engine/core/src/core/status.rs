@@ -12,6 +12,7 @@ use crate::library_format::format_status;
 use crate::local::Local;
 use crate::peers::bootstrap::founders_without_version;
 use crate::peers::languages::languages;
+use crate::peers::newcomers::{is_growing, newcomers};
 use crate::peers::table::PeerTable;
 use crate::peers::table::other_code;
 use crate::prepare::quota::{enforced_quota, quota};
@@ -45,6 +46,9 @@ pub struct Positions {
 pub(super) fn role(local: &Local, consensus: &Consensus, peers: &PeerTable) -> Role {
     if local.removed.is_some() {
         return Role::Removed;
+    }
+    if peers.has_unconfirmed_move {
+        return Role::Waiting;
     }
     match consensus.role() {
         StateRole::Leader => Role::Leader,
@@ -151,6 +155,7 @@ impl Core {
                 .or_else(|| self.disk.transfer_error(&self.consensus))
                 .or_else(|| self.peers.rivals(&self.local, &self.consensus))
                 .or_else(|| founders_without_version(&self.local, &self.peers))
+                .or_else(|| self.peers_notice())
                 .or_else(|| self.local.config.code_error.clone()),
             cluster: self.local.identity.incarnation.map(|id| id.to_string()),
             log_time_ahead: self.log_time.seconds_ahead(&self.local),
@@ -186,6 +191,24 @@ impl Core {
             sustained_overload: self.prepare.admission.status.is_sustained(self.local.now),
             overload_timeouts: self.prepare.admission.status.timeouts,
             failing_tasks: self.failing_tasks.clone(),
+            awaited_voters: self.awaited_voters(),
+        }
+    }
+
+    /// Explains why this node's `peers` keep it from serving, if they do.
+    pub fn peers_notice(&self) -> Option<String> {
+        let Core { local, consensus, peers, .. } = self;
+        if is_growing(local) && !peers.has_unconfirmed_move {
+            return peers.growth_notice(local);
+        }
+        peers.move_notice(local).or_else(|| peers.bootstrap_notice(local, consensus, &self.connection_errors))
+    }
+
+    /// The voters in `peers` without which this node bootstraps no cluster, or accepts no writes.
+    pub fn awaited_voters(&self) -> Vec<NodeId> {
+        match is_growing(&self.local) {
+            true => newcomers(&self.local).map(|(id, _)| id).collect(),
+            false => self.peers.missing_founders(&self.local, &self.consensus).map(|(id, _)| id).collect(),
         }
     }
 

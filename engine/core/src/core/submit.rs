@@ -9,6 +9,7 @@ use crate::compatibility::check_peer_format;
 use crate::graceful_stop::stopping_error;
 use crate::machine_versions::check_joiner;
 use crate::membership::change::Change;
+use crate::peers::moves::is_confirmed_by_request;
 use crate::requests::operation::Operation;
 use crate::requests::pending::Source;
 use crate::requests::queries::check_stale_state;
@@ -101,6 +102,9 @@ impl Core {
                 self.requests.answer(token, Ok(Reply::Text(serde_json::json!(states).to_string())));
             }
             Request::ChangeMembers(changes) => {
+                if is_confirmed_by_request(&self.local, &changes) {
+                    self.confirm_move();
+                }
                 self.requests.accept(&self.local, token, Operation::Change(Change::of(&changes)), timeout)
             }
             Request::Leave => self.requests.accept_leave(&self.local, token, timeout),

@@ -6,6 +6,7 @@ use super::Core;
 use super::propose::Proposed;
 use crate::compatibility::needs_switch;
 use crate::membership::change::Change;
+use crate::membership::growth;
 use crate::switch::Step;
 use crate::types::cluster::Member;
 use crate::types::entry_kind::{AdminCommand, EntryKind};
@@ -23,13 +24,19 @@ impl Core {
         self.append_own(entries);
     }
 
-    /// Promotes a learner that is marked to become a voter, once it has caught up.
+    /// Promotes a learner that is marked to become a voter, once it has caught up. A cluster of one first adds the
+    /// voters in its `peers`.
     pub(crate) fn promote_learners(&mut self) {
         if !self.takes_proposals() || self.consensus.has_pending_conf() || self.local.cluster.is_joint() {
             return;
         }
+        if let Some(change) = growth::next_change(&self.local, &self.consensus, &self.peers) {
+            // The status names the nodes that are still missing, and the next tick tries again.
+            let _ = self.propose_change(&change, self.local.origin(u64::MAX));
+        }
         let waiting = |m: &&Member| {
             m.promote
+                && !self.growth.defers(&self.local, m.id)
                 && self.local.cluster.is_learner(m.id)
                 && self.peers.has_caught_up(&self.local, &self.consensus, m.id)
         };

@@ -152,7 +152,7 @@ fn explain(voters: &[(NodeId, Outlook)]) -> String {
     }
     format!(
         "this change would leave the voters {all:?} without a majority and a leader, because {}; check the id and \
-         the address. To move a node, restart it at its new address, and it records that address itself",
+         the address. To move a node, restart it at its new address, and send this change to that address",
         reasons.join(", and ")
     )
 }

@@ -6,6 +6,7 @@
 //! caught up, and whether a `majority` of the voters would be reachable.
 
 pub(super) mod change;
+pub(super) mod growth;
 #[cfg(test)]
 mod leave_tests;
 mod majority;

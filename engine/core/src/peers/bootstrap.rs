@@ -117,29 +117,65 @@ pub(crate) fn founders_without_version(local: &Local, peers: &PeerTable) -> Opti
 }
 
 impl PeerTable {
-    /// The initial members that this fresh node has not heard from. They may hold any data.
+    /// The initial members that have not told this node that they belong to no cluster. They may hold any data.
     fn silent_founders<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = (&'a NodeId, &'a String)> {
-        local.initial.iter().filter(|(id, _)| **id != local.id && !self.spoken.contains(id))
+        local.initial.iter().filter(|(id, _)| **id != local.id && !self.known_empty.contains(id))
     }
 
-    /// Describes the initial members that a fresh majority is still waiting for; `None` if it is not waiting.
-    pub(crate) fn awaited_founders(&self, local: &Local, consensus: &Consensus) -> Option<String> {
-        self.majority_since.filter(|_| !self.founding_open && is_fresh(local, consensus))?;
-        let awaited: Vec<String> =
-            self.silent_founders(local).map(|(id, addr)| format!("node {id} at {addr}")).collect();
-        let patience = local.config.founding_wait.as_secs_f64();
-        (!awaited.is_empty()).then(|| {
-            format!(
-                "a majority of the initial members is present; waiting up to {patience} s for {}, which may \
-                 have data from an existing cluster",
-                awaited.join(", ")
-            )
-        })
+    /// Whether an initial member belongs to a cluster, which will record this node or reject it.
+    fn knows_founded_cluster(&self, local: &Local) -> bool {
+        let mut others = local.initial.keys().filter(|id| **id != local.id).filter_map(|id| self.infos.get(id));
+        others.any(|info| info.incarnation.is_some())
     }
 
-    /// Allows a fresh initial member to participate. It must have seen a majority of the initial voters,
-    /// including itself, and no initial member that it has seen may belong to a cluster. It must also have
-    /// given the missing ones time to connect.
+    /// The initial voters whose answer this node needs before it bootstraps a cluster.
+    pub(crate) fn missing_founders<'a>(
+        &'a self,
+        local: &'a Local,
+        consensus: &Consensus,
+    ) -> impl Iterator<Item = (NodeId, &'a String)> + use<'a> {
+        let is_waiting = local.identity.incarnation.is_none()
+            && local.removed.is_none()
+            && !self.founding_open
+            && is_fresh(local, consensus)
+            && !self.is_barred(local, consensus)
+            && !self.knows_founded_cluster(local);
+        let silent = is_waiting.then(|| self.silent_founders(local)).into_iter().flatten();
+        silent.map(|(id, addr)| (*id, addr)).filter(|(id, _)| local.cluster.is_voter(*id))
+    }
+
+    /// Names the missing initial voters, and says how to start without them. `failures` has the connection errors.
+    pub(crate) fn bootstrap_notice(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        failures: &BTreeMap<NodeId, String>,
+    ) -> Option<String> {
+        let describe = |(id, addr): (NodeId, &String)| format!("node {id} at {addr}");
+        let missing: Vec<String> = self.missing_founders(local, consensus).map(describe).collect();
+        if missing.is_empty() {
+            return None;
+        }
+        let mut notice = format!(
+            "node {} is waiting for {}, because a new cluster starts only when all its initial voters have answered. \
+             Start the missing nodes, or check their addresses. If they hold no data, you can instead remove them from \
+             peers on the other nodes, and restart those",
+            local.id,
+            missing.join(" and ")
+        );
+        for id in local.initial.keys() {
+            if let Some(reason) = self.refusal(*id) {
+                notice.push_str(&format!("; the handshake with node {id} failed: {reason}"));
+            } else if let Some(failure) = failures.get(id) {
+                notice.push_str(&format!("; cannot connect to node {id} ({failure})"));
+            }
+        }
+        Some(notice)
+    }
+
+    /// Allows a fresh initial member to participate. Every initial voter must have answered that it belongs to no
+    /// cluster, and a majority of them, including this node, must agree on the new one. The initial learners get
+    /// some time to answer too.
     ///
     /// An initial member that was removed before it ever participated does not count: a node that sees it may
     /// have lost a directory from the cluster that removed it (found by seed 7004465).
@@ -148,8 +184,7 @@ impl PeerTable {
         if founded || self.founding_open || self.is_barred(local, consensus) {
             return;
         }
-        let mut others = local.initial.keys().filter(|id| **id != local.id).filter_map(|id| self.infos.get(id));
-        if others.any(|info| info.incarnation.is_some()) {
+        if self.knows_founded_cluster(local) {
             return;
         }
         // No entry has been applied yet, so these are the initial voters.
@@ -161,6 +196,9 @@ impl PeerTable {
             return;
         }
         let since = *self.majority_since.get_or_insert(local.now);
+        if local.config.awaits_all_voters && self.missing_founders(local, consensus).next().is_some() {
+            return;
+        }
         let patience = micros(local.config.founding_wait);
         if self.silent_founders(local).next().is_none() || local.now >= since.saturating_add(patience) {
             self.founding_open = true;

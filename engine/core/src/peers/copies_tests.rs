@@ -12,13 +12,13 @@ use crate::types::wire::{Hello, Verdict};
 use crate::{Core, CoreOptions, Rng, founding_digest};
 
 /// Parses a list such as "1=h:1 2=h:2".
-fn addresses(list: &str) -> BTreeMap<NodeId, String> {
+pub(super) fn addresses(list: &str) -> BTreeMap<NodeId, String> {
     let pairs = list.split_whitespace().map(|pair| pair.split_once('=').unwrap());
     pairs.map(|(id, addr)| (id.parse().unwrap(), addr.to_owned())).collect()
 }
 
 /// The directory of one of three members, which are recorded at "h:1" to "h:3".
-fn directory(id: NodeId) -> LogState {
+pub(super) fn directory(id: NodeId) -> LogState {
     let mut cluster = ClusterState::founding(&founders());
     cluster.incarnation = Uid(9).to_bytes();
     for id in 1..=3 {
@@ -30,7 +30,7 @@ fn directory(id: NodeId) -> LogState {
     state
 }
 
-fn started(mut state: LogState, addr: &str, peers: &str, start: u64) -> Core {
+pub(super) fn started(mut state: LogState, addr: &str, peers: &str, start: u64) -> Core {
     state.identity.past.begin(start);
     Core::new(CoreOptions { addr: addr.into(), given: addresses(peers), start, ..options(state) }).unwrap()
 }

@@ -2,7 +2,7 @@
 //! this node listens to.
 //!
 //! ```text
-//!  initial member: fresh ──(majority of the map seen fresh, none has an incarnation)──► takes part ──(first entry)──► incarnation
+//!  initial member: fresh ──(all voters have answered, none has an incarnation)──► takes part ──(first entry)──► incarnation
 //!  latecomer:      fresh ──(its directory recorded by an entry)──► adopts the incarnation ──► takes part
 //!  joiner:         waiting ──(ticket, or recorded by hand)──► adopts the incarnation ──► member by an entry
 //!  barred:         fresh, but there is a cluster of other founders where its `peers` are ──► waits to be joined (`rivals`)
@@ -103,6 +103,9 @@ pub(crate) fn is_somebody_elsewhere(local: &Local, peer: NodeId, hello: &Hello) 
 impl PeerTable {
     /// Whether this node may campaign and vote.
     pub(crate) fn may_take_part(&self, local: &Local, consensus: &Consensus) -> bool {
+        if self.has_unconfirmed_move {
+            return false;
+        }
         if local.identity.incarnation.is_some() {
             // A waiting node becomes a member by an entry or a snapshot, never by an election.
             return !local.cluster.voters.is_empty() || consensus.last_index() > FOUNDING_INDEX;

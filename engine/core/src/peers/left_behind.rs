@@ -79,7 +79,7 @@ impl Departure {
 ///
 /// A directory of release 0.7.0 has not stored them. But its digest shows whether `given` lists the initial members.
 pub(crate) fn earlier_peers(id: NodeId, given: &Addresses, cluster: &ClusterState, identity: &Identity) -> Addresses {
-    if !identity.past.peers.is_empty() {
+    if identity.past.peers.keys().any(|peer| *peer != id) {
         return identity.past.peers.clone();
     }
     let mut initial = given.clone();

@@ -9,6 +9,10 @@ pub(crate) mod handshake;
 pub(crate) mod handshake_tests;
 pub(super) mod languages;
 pub(super) mod left_behind;
+pub(super) mod moves;
+#[cfg(test)]
+mod moves_tests;
+pub(super) mod newcomers;
 pub(super) mod older_copies;
 pub(super) mod original;
 mod reports;

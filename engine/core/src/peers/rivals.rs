@@ -97,8 +97,10 @@ impl PeerTable {
             // This node is waiting to join anyway, and any cluster may add it.
             return;
         }
-        if hello.node_id == place {
-            self.spoken.insert(place);
+        if hello.node_id == place && theirs.is_none() {
+            self.known_empty.insert(place);
+        } else if theirs.is_some() {
+            self.known_empty.remove(&place);
         }
         // A late initial member is recorded by the cluster that it was started to bootstrap. A cluster that
         // does not know its own bootstrap digest records it too.

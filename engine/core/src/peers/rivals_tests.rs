@@ -160,48 +160,40 @@ fn s11_members_of_two_clusters_of_one_configuration_both_say_so_as_long_as_both_
         assert!(error.contains(part), "{error}");
     }
     core.begin_turn(31_000_000, 1);
-    assert_eq!(core.status().error, None);
+    assert_eq!(core.peers.rivals(&core.local, &core.consensus), None);
 }
 
 #[test]
-fn s11_a_mere_majority_of_founders_gives_the_others_time_to_speak_and_a_complete_set_founds_at_once() {
-    let ours = fresh_founder(3, &[]).hello(2).digest;
-    let founder = |id| Hello { to: 1, digest: ours, ..stranger(id, None) };
-    // A founder with other `peers`. It has no data either.
-    let other = |id| Hello { digest: 5, ..founder(id) };
-    for (story, heard, at_once, later) in [
-        ("all", vec![founder(2), founder(3)], true, true),
-        ("a majority", vec![founder(3)], false, true),
-        ("a majority, and one that is refused", vec![founder(3), other(2)], true, true),
-        (
-            "a majority, and a stranger of the same id",
-            vec![founder(3), Hello { addr: "h:9".into(), ..other(2) }],
-            false,
-            true,
-        ),
-        ("one that is refused", vec![other(2)], false, false),
+fn s11_founders_wait_for_every_voter_and_give_learners_some_time() {
+    // Node 2 is a voter or a learner. Whether node 1 takes part immediately, and after the wait for learners.
+    for (story, learners, answer, at_once, later) in [
+        ("all have answered", &[][..], Some("founder"), true, true),
+        ("a voter is silent", &[], None, false, false),
+        ("a voter has other peers, and no data", &[], Some("other"), true, true),
+        ("a voter has data under another cluster_id", &[], Some("member"), false, false),
+        ("a stranger has a voter's id", &[], Some("stranger"), false, false),
+        ("a learner is silent", &[2], None, false, true),
     ] {
-        let mut core = fresh_founder(3, &[]);
-        core.local.config.founding_wait = Duration::from_secs(10);
+        let mut core = fresh_founder(3, learners);
+        (core.local.config.founding_wait, core.local.config.awaits_all_voters) = (Duration::from_secs(10), true);
+        let ours = core.hello(2).digest;
+        let founder = |id| Hello { to: 1, digest: ours, ..stranger(id, None) };
+        let answer = answer.map(|kind| match kind {
+            "founder" => founder(2),
+            "other" => Hello { digest: 5, ..founder(2) },
+            "member" => Hello { cluster_id: "another".into(), ..member_of_another(2) },
+            _ => Hello { digest: 5, addr: "h:9".into(), ..founder(2) },
+        });
         core.begin_turn(5_000_000, 1);
-        heard.iter().for_each(|hello| drop(core.receive_hello(hello)));
-        core.poll();
-        assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), at_once, "{story}");
-        let waits = core.peers.awaited_founders(&core.local, &core.consensus);
-        assert_eq!(waits.is_some_and(|waits| waits.contains("node 2 at h:2")), !at_once && later, "{story}");
-        core.begin_turn(14_999_000, 1);
-        core.poll();
-        assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), at_once, "{story}: its time is not over");
-        core.begin_turn(15_000_000, 1);
-        core.poll();
-        assert_eq!(
-            (
-                core.peers.may_take_part(&core.local, &core.consensus),
-                core.peers.awaited_founders(&core.local, &core.consensus)
-            ),
-            (later, None),
-            "{story}"
-        );
+        answer.into_iter().chain([founder(3)]).for_each(|hello| drop(core.receive_hello(&hello)));
+        for (now, expected) in [(14_999_000, at_once), (15_000_000, later), (3_600_000_000, later)] {
+            core.begin_turn(now, 1);
+            core.poll();
+            assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), expected, "{story}, at {now}");
+        }
+        let status = core.status();
+        assert_eq!(status.awaited_voters, if later { vec![] } else { vec![2] }, "{story}");
+        assert_eq!(status.error.is_some_and(|error| error.contains("waiting for node 2 at h:2")), !later, "{story}");
     }
 }
 

@@ -7,6 +7,7 @@ use prost::Message as _;
 
 use super::copies::Copies;
 use super::left_behind::{Departure, not_dialled};
+use super::newcomers::{is_growing, newcomers, waits_to_be_added};
 use super::reports::Reports;
 use crate::actions::Actions;
 use crate::clock::Micros;
@@ -71,6 +72,8 @@ pub(crate) struct PeerInfo {
     /// Whether the peer is an initial member of the same cluster as this node, and may bootstrap it. It may
     /// not if it knows that it was removed, or has discovered another cluster.
     pub founder: bool,
+    /// Whether the peer has no data, and waits to be added to a cluster (S55, listed peers).
+    pub waits_to_be_added: bool,
     /// The peer's starts, and what it knew to be committed (S21, older copies).
     pub past: Option<History>,
     /// Whether a roll call contradicts `past`. No roll call lists the peer until it passes another handshake.
@@ -117,13 +120,12 @@ pub(crate) struct PeerTable {
     pub(super) handshake_repeated_at: BTreeMap<NodeId, Micros>,
     /// The peers whose directory this node has proposed to record, with the term of the proposal.
     pub(super) recording: BTreeMap<NodeId, u64>,
-    /// Whether this fresh initial member participates. It does once it has seen a majority and has given the
-    /// others time to connect.
+    /// Whether this fresh initial member participates. It does once all initial voters have answered.
     pub(super) founding_open: bool,
-    /// When this fresh initial member first saw that majority.
+    /// When this fresh initial member first saw a majority of the initial voters.
     pub(super) majority_since: Option<Micros>,
-    /// The initial members that this node has heard from since it started.
-    pub(super) spoken: BTreeSet<NodeId>,
+    /// The peers that have said, since this node started, that they belong to no cluster.
+    pub(super) known_empty: BTreeSet<NodeId>,
     /// Other clusters, keyed by the member or node in `peers` at whose address they were seen.
     pub(super) rivals: BTreeMap<NodeId, Rival>,
     /// The reasons reported for each rejected peer, and the time of the first. Each is reported once,
@@ -144,6 +146,8 @@ pub(crate) struct PeerTable {
     pub(super) unconfirmed_departure: Option<Departure>,
     /// Whether this start has left the recorded addresses behind, as opposed to an earlier one.
     pub(super) has_just_departed: bool,
+    /// Whether this start is at a new address that an operator has yet to confirm (S55, listed peers).
+    pub(crate) has_unconfirmed_move: bool,
 }
 
 impl PeerTable {
@@ -202,6 +206,11 @@ impl PeerTable {
 
     pub fn own_probe(&self) -> Option<&str> {
         self.unconfirmed_departure.as_ref()?.probe.as_deref()
+    }
+
+    /// Whether this node contacts no member, and keeps their addresses from clients, because it may be a copy.
+    fn is_isolated(&self) -> bool {
+        self.own_probe().is_some() || self.has_unconfirmed_move
     }
 
     /// Returns the departure that has waited, because no original has answered at this node's former address.
@@ -323,6 +332,7 @@ impl PeerTable {
                 && hello.digest == local.identity.digest
                 && !hello.removed
                 && hello.found.is_empty(),
+            waits_to_be_added: waits_to_be_added(local, hello),
             past: hello.history.as_deref().map(History::without_calls),
             is_suspect: false,
             versions: newer.map_or(&hello.versions, |info| &info.versions).iter().take(MAX_KNOWN).copied().collect(),
@@ -453,13 +463,19 @@ impl PeerTable {
         }
     }
 
-    /// Updates the peers to dial: the members, or the initial members as long as there are none, at
+    /// Updates the peers to dial: the members and newcomers, or the initial members as long as there are none, at
     /// the newest addresses known.
     pub(crate) fn update_dialled_peers(&self, local: &Local, out: &mut Actions) {
         let addrs = local.cluster.member_ids().map(|id| (id, self.addr_of(local, id)));
         let mut peers: BTreeMap<NodeId, String> = addrs.filter(|(_, addr)| !addr.is_empty()).collect();
         if local.cluster.members().is_empty() {
             peers = local.initial.clone();
+        }
+        if is_growing(local) && !self.is_isolated() {
+            // A node that waits to be added may know no address to dial.
+            for (id, addr) in newcomers(local) {
+                peers.entry(id).or_insert_with(|| addr.clone());
+            }
         }
         for (id, addr) in &self.learned_addrs {
             if !local.cluster.is_removed(*id) {
@@ -487,7 +503,7 @@ impl PeerTable {
         if id == local.id {
             return local.addr.clone();
         }
-        if self.own_probe().is_some() {
+        if self.is_isolated() {
             return String::new();
         }
         let configured = match local.cluster.member(id) {
@@ -507,12 +523,12 @@ impl PeerTable {
 
     /// Whether a recorded address may lead to the cluster that this node was copied from (S50, running copies).
     fn is_withheld(&self, local: &Local, member: &Member) -> bool {
-        self.own_probe().is_some() || local.identity.past.left_behind.get(&member.id) == Some(&member.addr)
+        self.is_isolated() || local.identity.past.left_behind.get(&member.id) == Some(&member.addr)
     }
 
     /// Explains why this node has no address for a member, if that is so.
     pub(crate) fn why_not_dialled(&self, local: &Local, member: &Member) -> Option<String> {
-        let is_left_behind = self.own_probe().is_none() && self.is_withheld(local, member);
+        let is_left_behind = !self.is_isolated() && self.is_withheld(local, member);
         (is_left_behind && self.addr_of(local, member.id).is_empty()).then(|| not_dialled(member.id, &member.addr))
     }
 

@@ -86,6 +86,10 @@ impl ProposalPayload {
 }
 
 impl Operation {
+    pub fn is_command(&self) -> bool {
+        matches!(self, Operation::Command(_) | Operation::InSession(..) | Operation::InOwnSession(_))
+    }
+
     /// Returns a command that is applied at most once, however often it is retried.
     pub fn in_own_session(data: Bytes) -> Self {
         Operation::InOwnSession(SessionCommand { data, name: None, earlier: Committed::No, overtaken: false })

@@ -243,6 +243,19 @@ impl Requests {
         }
     }
 
+    /// Takes the commands out of the queue, until [`Self::return_unsent`] puts them back.
+    pub(crate) fn take_unsent_commands(&mut self) -> Vec<u64> {
+        let is_command = |request: &u64| self.pending.get(*request).is_some_and(|it| it.operation.is_command());
+        let (commands, others): (Vec<u64>, Vec<u64>) =
+            std::mem::take(&mut self.unsent).into_iter().partition(is_command);
+        self.unsent = others.into();
+        commands
+    }
+
+    pub(crate) fn return_unsent(&mut self, requests: Vec<u64>) {
+        self.unsent.extend(requests);
+    }
+
     /// Turns the unsent requests into a batch of entries, and rejects any that do not fit. Returns the entries,
     /// their requests, and the requests that must be proposed on their own.
     pub(crate) fn take_unsent(

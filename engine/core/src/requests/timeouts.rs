@@ -1,5 +1,7 @@
 //! Fails the requests that are overdue, with an error that says what each was waiting for.
 
+use std::collections::BTreeMap;
+
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
 use super::withheld::UNCONFIRMED;
@@ -9,6 +11,7 @@ use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::bootstrap::founders_without_version;
+use crate::peers::newcomers::is_growing;
 use crate::peers::table::PeerTable;
 use crate::replication::pending_writes::PendingWrites;
 use crate::types::error::{Committed, Error, ErrorCode};
@@ -25,7 +28,8 @@ fn still_served(local: &Local, consensus: &Consensus, peers: &PeerTable, pending
 fn why_no_leader(local: &Local, consensus: &Consensus, peers: &PeerTable) -> String {
     if let Some(why) = peers
         .rivals(local, consensus)
-        .or_else(|| peers.awaited_founders(local, consensus))
+        .or_else(|| peers.move_notice(local))
+        .or_else(|| peers.bootstrap_notice(local, consensus, &BTreeMap::new()))
         .or_else(|| founders_without_version(local, peers))
     {
         return why;
@@ -83,6 +87,14 @@ impl Requests {
         peers: &PeerTable,
         is_call: impl Fn(Token) -> bool,
     ) {
+        if is_growing(local)
+            && let Some(error) = peers.growth_error(local)
+        {
+            let waits = |pending: &Pending| pending.state == RequestState::Unsent && pending.operation.is_command();
+            for request in self.select(|pending| is_call(pending.token) && waits(pending)) {
+                self.complete(request, Err(error.clone()));
+            }
+        }
         if self.led_at.saturating_add(local.grace()) > local.now {
             return;
         }
@@ -131,7 +143,12 @@ impl Requests {
                 _ => "the change",
             };
             let is_local = matches!(pending.operation, Operation::Snapshot | Operation::BecomeMember { .. });
-            let error = if never_sent && leader == 0 && !is_local {
+            let error = if pending.operation.is_command()
+                && never_sent
+                && let Some(error) = peers.growth_error(local)
+            {
+                error
+            } else if never_sent && leader == 0 && !is_local {
                 let why = why_no_leader(local, consensus, peers);
                 Error::not_done(ErrorCode::NoLeader, format!("no leader was found in time for {operation}; {why}"))
             } else {

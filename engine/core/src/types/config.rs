@@ -339,12 +339,16 @@ settings! {
     /// The maximum number of open client sessions. It must be the same on all nodes. For tests.
     #[doc(hidden)]
     max_sessions: u64 = 4096;
-    /// How long a majority of fresh initial members waits for the others before it bootstraps a cluster
-    /// without them. One of the others may hold the data of an existing cluster (S11, cluster bootstrap). It is 10 s
+    /// How long fresh initial voters wait for the initial learners before they bootstrap a cluster
+    /// without them. A learner may hold the data of an existing cluster (S11, cluster bootstrap). It is 10 s
     /// because an application's containers start seconds apart, and an unresponsive name server times out
     /// after 5 s. Not a public setting: the simulator shortens it.
     #[doc(hidden)]
     founding_wait: Duration = Duration::from_secs(10);
+    /// Whether a new cluster waits for all its initial voters, however long that takes. For tests, which turn it off to
+    /// get voters that miss the bootstrap, like those that fail just after they have answered.
+    #[doc(hidden)]
+    awaits_all_voters: bool = true;
     /// How often a leader records in the log what members have acknowledged, if that has advanced (S21, older
     /// copies). For tests.
     #[doc(hidden)]

@@ -32,7 +32,7 @@ pub struct Past {
     pub went_back: String,
     /// The members' addresses from before they moved together, including this node's own (S50, running copies).
     pub left_behind: BTreeMap<NodeId, String>,
-    /// The `peers` of the latest start that had any. They tell stale addresses from new ones (S50, running copies).
+    /// The `peers` of the latest start that had any, and this node's latest address. They tell stale addresses from new ones (S50, running copies).
     pub peers: BTreeMap<NodeId, String>,
 }
 

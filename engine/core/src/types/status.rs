@@ -154,6 +154,9 @@ pub struct Status {
     /// The background tasks that keep failing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_tasks: Vec<FailingTask>,
+    /// The voters in `peers` without which this node bootstraps no cluster, or accepts no writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited_voters: Vec<u64>,
 }
 
 /// A background task that keeps failing.

@@ -15,6 +15,9 @@ use crate::sys::locks::lock;
 const BLINK: Duration = Duration::from_millis(500);
 /// The grace period after startup before a missing majority or member is reported.
 const START: Duration = Duration::from_secs(10);
+/// How long a reason to wait must last before it is logged. A new cluster's nodes usually start a few seconds apart.
+const NOTICE: Duration = Duration::from_secs(1);
+const BOOTSTRAP_NOTICE: Duration = Duration::from_secs(5);
 /// Bounds on the interval for logging a missing majority again. The interval is the length of the outage so far.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(600));
 /// How long a voter is unavailable before the leader advises restarting or replacing it, and the repeat interval.
@@ -48,6 +51,13 @@ struct Lost {
     told: bool,
 }
 
+/// A reason why the node's `peers` keep it from serving.
+struct Notice {
+    text: String,
+    /// When to log it next.
+    next: Duration,
+}
+
 /// Tracks which outages have been logged.
 ///
 /// Time is counted in ticks, which stop while the process is paused, so a pause does not look like a long outage.
@@ -58,6 +68,7 @@ pub(super) struct Outages {
     /// Whether a majority was reached since this node started.
     served: bool,
     lost: Option<Lost>,
+    notice: Option<Notice>,
     /// The events that the driver has yet to emit.
     events: Vec<Event>,
 }
@@ -112,6 +123,16 @@ impl Outages {
         }
         said.extend(self.majority(status));
         said
+    }
+
+    /// Returns the core's reason to wait, if it has lasted for `delay` and is due to be logged.
+    fn due_notice(&mut self, text: Option<String>, delay: Duration) -> Option<String> {
+        if self.notice.as_ref().map(|notice| &notice.text) != text.as_ref() {
+            self.notice = text.map(|text| Notice { text, next: self.now.saturating_add(delay) });
+        }
+        let notice = self.notice.as_mut().filter(|notice| notice.next <= self.now)?;
+        notice.next = self.now.saturating_add(AGAIN.1);
+        Some(notice.text.clone())
     }
 
     /// Returns a message if the majority has been lost or regained.
@@ -210,6 +231,10 @@ impl Driver {
         for (level, text) in said {
             self.log(level, "raft", || text);
         }
+        let delay = if self.core.incarnation().is_some() { NOTICE } else { BOOTSTRAP_NOTICE };
+        if let Some(text) = self.outages.due_notice(self.core.peers_notice(), delay) {
+            self.log(Level::Warning, "raft", || text);
+        }
         let messages = self.slow_members.update(self.origin.elapsed(), &lock(&self.shared.status).slow_members);
         for text in messages {
             self.log(Level::Warning, "raft", || text);
@@ -280,6 +305,7 @@ mod tests {
             sustained_overload: false,
             overload_timeouts: 0,
             failing_tasks: vec![],
+            awaited_voters: vec![],
         }
     }
 
