@@ -56,18 +56,24 @@ def _prepare_record(record: logging.LogRecord) -> bool:
     return True
 
 
-def _escaping(logger: logging.Logger) -> logging.Logger:
+def escaping(logger: logging.Logger) -> logging.Logger:
+    """Escapes this package's records on a logger, and returns it."""
     logger.addFilter(_prepare_record)
     return logger
 
 
-def _package_logger(name: str) -> logging.Logger:
+def package_logger(name: str) -> logging.Logger:
+    """Returns a logger on which this package's records are escaped. A filter does not apply to a logger's children."""
+    return escaping(logging.getLogger(name))
+
+
+def _node_logger(name: str) -> logging.Logger:
     logger = logging.getLogger(f"raftify.{name}")
     logger.addFilter(handle_in_greenlet)
-    return _escaping(logger)
+    return escaping(logger)
 
 
-_LOGGER_BY_TARGET: Final[Loggers] = {name: _package_logger(name) for name in ("raft", "storage", "transport")}
+_LOGGER_BY_TARGET: Final[Loggers] = {name: _node_logger(name) for name in ("raft", "storage", "transport")}
 raft_log: Final = _LOGGER_BY_TARGET["raft"]
 
 
@@ -117,7 +123,7 @@ def loggers_of(given: Any) -> Loggers:
     if isinstance(given, Slogger):
         given = given.logger
     if isinstance(given, logging.Logger):
-        return _LOGGER_BY_TARGET if given.name == "raftify" else dict.fromkeys(_LOGGER_BY_TARGET, _escaping(given))
+        return _LOGGER_BY_TARGET if given.name == "raftify" else dict.fromkeys(_LOGGER_BY_TARGET, escaping(given))
     if not callable(getattr(given, "info", None)):
         if given is not None:
             raft_log.warning(
@@ -128,7 +134,7 @@ def loggers_of(given: Any) -> Loggers:
     # logger would appear twice.
     own = logging.Logger("raftify", min(logging.INFO, _lowest(_LOGGER_BY_TARGET)))
     own.addHandler(_ToProgram(given))
-    return dict.fromkeys(_LOGGER_BY_TARGET, _escaping(own))
+    return dict.fromkeys(_LOGGER_BY_TARGET, escaping(own))
 
 
 def _lowest(loggers: Loggers) -> int:

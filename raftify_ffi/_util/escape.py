@@ -25,7 +25,21 @@ def escape_json(document: str) -> str:
 
 
 def escape_traceback(error: BaseException) -> str:
-    """Returns the traceback of an error, with the message of each exception escaped to one line."""
-    parts = (part.removesuffix("\n") for part in traceback.format_exception(error))
-    # Frames are indented, and the separators between chained exceptions start with an empty line.
-    return "\n".join(escape(part, keep="\n\t" if part.startswith((" ", "\n")) else "") for part in parts)
+    """Returns the traceback of an error. Each exception in it takes one line, together with its notes."""
+    report = traceback.TracebackException.from_exception(error, compact=True)
+    pending = [report]
+    while pending:
+        one = pending.pop()
+        _escape_own_text(one)
+        pending += [cause for cause in (one.__cause__, one.__context__) if cause is not None]
+        pending += getattr(one, "exceptions", None) or ()  # Python 3.10 has no groups
+
+    return escape("".join(report.format()).removesuffix("\n"), keep="\n\t")
+
+
+def _escape_own_text(report: traceback.TracebackException) -> None:
+    """Once a traceback is formatted, the line breaks in its texts cannot be told from those of its layout."""
+    line = escape("".join(report.format_exception_only()).strip())
+    vars(report)["format_exception_only"] = lambda **options: iter([f"{line}\n"])
+    for frame in report.stack:
+        frame.filename, frame.name = escape(frame.filename), escape(frame.name)

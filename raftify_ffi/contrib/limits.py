@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 import os
 import time
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
@@ -23,6 +22,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from .. import RaftError, Refused, kit
+from .._ffi.logs import package_logger
 from .._util.frameworks import requiring
 from ._outages import check_cluster, reject_credentials
 from ._upgrades import NewCommands
@@ -35,7 +35,7 @@ with requiring("limits"):
 
 __all__ = ["AsyncRaftifyStorage", "RaftifyStorage"]
 
-logger = logging.getLogger("raftify.limits")
+logger = package_logger("raftify.limits")
 
 _MAX_KEY_CHARS: Final = 256
 _FIRST_PAGE_KEYS: Final = 4

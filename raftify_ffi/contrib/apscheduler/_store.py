@@ -32,6 +32,7 @@ from apscheduler.schedulers.base import STATE_RUNNING, STATE_STOPPED
 
 from ... import RaftError, kit
 from ..._ffi.durations import to_seconds
+from ..._ffi.logs import escaping
 from .._outages import connection_errors
 from ._candidate import RETRY_DELAY_S, Candidate
 from ._misfires import DEFAULT_GRACE_TIME, grace_time, mark_default, would_skip
@@ -136,6 +137,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
     def start(self, scheduler: Any, alias: str) -> None:
         self._dict.size()  # raises if the URL does not lead to a cluster that serves the kit
         super().start(scheduler, alias)
+        escaping(self._logger)
         if scheduler is not None:
             mark_default(scheduler._job_defaults)
             scheduler.add_listener(self._resign_if_idle, EVENT_SCHEDULER_PAUSED | EVENT_JOBSTORE_REMOVED)

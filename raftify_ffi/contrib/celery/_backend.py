@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import time
 from collections import deque
@@ -24,6 +23,7 @@ from vine import promise
 
 from ... import QuotaExceeded, RaftError, kit
 from ..._errors import suppress_refusal
+from ..._ffi.logs import package_logger
 from ..._util.cancel_scope import within_seconds
 from .._outages import reject_credentials
 from ._chords import Chord
@@ -33,7 +33,7 @@ T = TypeVar("T")
 Meta = dict[str, Any]
 Callback = Callable[..., object]
 
-logger = logging.getLogger("raftify.celery")
+logger = package_logger("raftify.celery")
 
 _RESULTS: Final = "celery.results"
 #: How many results of a group are watched at a time.

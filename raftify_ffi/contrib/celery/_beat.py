@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from datetime import datetime
 from importlib.util import find_spec
@@ -12,10 +11,11 @@ from celery.exceptions import ImproperlyConfigured
 
 from ... import QuotaExceeded, kit
 from ..._errors import suppress_refusal
+from ..._ffi.logs import package_logger
 from ._session import check_setup, is_outage, session_for
 from ._ticks import Run, SharedScheduler
 
-logger = logging.getLogger("raftify.celery")
+logger = package_logger("raftify.celery")
 
 _LAST_RUNS: Final = "celery.beat"
 #: Marks the last run of an entry that a scheduler did not have when it started. Other hosts may still have the entry,

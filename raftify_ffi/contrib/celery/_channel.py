@@ -11,7 +11,6 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -23,6 +22,7 @@ from amqp.exceptions import RecoverableConnectionError
 from kombu.utils.json import loads
 
 from ... import Closed, RaftError, kit
+from ..._ffi.logs import package_logger
 from ._distant import find_revoked, revoke_here
 from ._publisher import Publisher
 from ._redeliveries import Redeliveries
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 Job = kit.Job[Any]
 
-logger = logging.getLogger("raftify.celery")
+logger = package_logger("raftify.celery")
 
 _MAX_JOBS_PER_TAKE: Final = 1000
 #: How long one wait for jobs lasts. An idle consumer notices an outage at its end.

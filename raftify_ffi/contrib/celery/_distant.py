@@ -6,7 +6,6 @@ cluster keeps those ids too, for as long as any task waits.
 
 from __future__ import annotations
 
-import logging
 import time
 from datetime import datetime, timedelta, timezone
 from typing import Any, Final
@@ -16,10 +15,11 @@ from kombu.exceptions import DecodeError, SerializerNotInstalled
 from kombu.utils.json import loads
 
 from ... import RaftError, kit
+from ..._ffi.logs import package_logger
 from ...kit._connect import part_of
 from ._session import if_supported, is_outage
 
-logger = logging.getLogger("raftify.celery")
+logger = package_logger("raftify.celery")
 
 #: The key that marks a message which waits in the cluster.
 WAITS: Final = "raftify_waits"

@@ -8,7 +8,6 @@ cluster accepts that once, so the task starts at most once, wherever the job has
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable
 from functools import partial
@@ -18,11 +17,12 @@ from billiard.einfo import ExceptionInfo
 from celery.exceptions import Ignore
 
 from ... import RaftError, kit
+from ..._ffi.logs import package_logger
 from ..._util.frameworks import warn_of_changed_framework
 from ._channel import Channel
 from ._session import RETRY_DELAY_S, is_outage, session_for
 
-logger = logging.getLogger("raftify.celery")
+logger = package_logger("raftify.celery")
 
 #: The property of a message that holds the URL, queue and receipt of its job.
 _JOB: Final = "raftify_job"

@@ -10,9 +10,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from ... import RaftError, kit
+from ..._ffi.logs import package_logger
 from ._session import BINDINGS, if_supported, is_outage
 
-logger = logging.getLogger("raftify.celery")
+logger = package_logger("raftify.celery")
 
 #: How often a queue that is in use is renewed, as a fraction of its `x-expires`.
 _RENEWAL_FRACTION: Final = 1 / 3

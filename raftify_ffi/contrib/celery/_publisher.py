@@ -22,6 +22,7 @@ from kombu.utils.json import dumps
 
 from ... import QuotaExceeded, RaftError, Refused, kit
 from ..._errors import suppress_refusal
+from ..._ffi.logs import package_logger
 from ...kit._common.upgrade import OLDER_RELEASE
 from ._distant import WAITS, control_command, delivery_date, ids_to_revoke, store_revoked
 from ._expiry import ExpiringQueue, Lifetime, ttl_of
@@ -42,7 +43,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 Payload = dict[str, Any]
 
-logger = logging.getLogger("raftify.celery")
+logger = package_logger("raftify.celery")
 
 _FANOUT_PREFIX: Final = "kombu.fanout."
 #: Consumers enforce the limit on redeliveries, so jobs get the most attempts. That also lets the kit lease them directly

@@ -7,19 +7,19 @@ letter, a task on its last delivery never shares a worker with another redeliver
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Iterable
 from functools import partial
 from typing import Any
 from weakref import WeakSet
 
 from ... import kit
+from ..._ffi.logs import package_logger
 from ._distant import delivery_date, task_headers
 from ._session import if_supported, through_outages
 
 Job = kit.Job[Any]
 
-logger = logging.getLogger("raftify.celery")
+logger = package_logger("raftify.celery")
 
 
 class Redeliveries:

@@ -9,7 +9,6 @@ it sees for the first time has happened since it last looked. If the stored time
 
 from __future__ import annotations
 
-import logging
 from datetime import datetime, timedelta, timezone
 from typing import Any, Final, NamedTuple
 
@@ -17,7 +16,9 @@ from celery import beat, schedules
 from celery.utils.time import maybe_make_aware
 from kombu.exceptions import OperationalError
 
-logger = logging.getLogger("raftify.celery")
+from ..._ffi.logs import package_logger
+
+logger = package_logger("raftify.celery")
 
 _RETRY_DELAY_S: Final = 1.0
 #: The difference between two clocks up to which a crontab trusts a stored time, and nothing is logged.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import logging
 import math
 import pickle
 from collections.abc import Iterable, Iterator, Mapping
@@ -17,6 +16,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from ... import QuotaExceeded, Refused, kit
 from ..._errors import suppress_refusal
+from ..._ffi.logs import package_logger
 from ..._util.escape import escape as escape_controls
 from .._outages import ClusterUnavailable, check_cluster, connection_errors, reject_credentials
 from .._upgrades import NewCommands
@@ -25,7 +25,7 @@ from ._lock import MAX_TTL_S, Lock
 from ._patterns import Pattern, escape
 from ._test_cluster import location_in_tests, test_worker
 
-logger = logging.getLogger("raftify.django")
+logger = package_logger("raftify.django")
 
 #: The start of the keys of Django's engines `cache` and `cached_db`.
 _SESSION_KEY_PREFIX: Final = "django.contrib.sessions."

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import Mapping
@@ -14,10 +13,11 @@ from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from ... import QuotaExceeded, Refused, kit
+from ..._ffi.logs import package_logger
 from ..._model.sizes import SIZE_FORMS, to_bytes
 from ..._util.escape import escape
 
-logger = logging.getLogger("raftify.django")
+logger = package_logger("raftify.django")
 
 #: How often a process checks the limit in the cluster, which may have been upgraded or replaced, and repeats a warning.
 _INTERVAL_S: Final = 60.0

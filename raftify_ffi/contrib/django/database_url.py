@@ -6,11 +6,11 @@ import raftify_ffi.contrib.django.database_url  # noqa: F401
 from __future__ import annotations
 
 import functools
-import logging
 from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import parse_qs, urlparse
 
+from ..._ffi.logs import package_logger
 from ..._model.url import SCHEMES
 
 _ENGINE: Final = "raftify_ffi.contrib.django.db"
@@ -21,7 +21,7 @@ def _register_with_dj_database_url() -> None:
 
     if not hasattr(dj_database_url, "register"):  # its parser would also drop all nodes but one
         text = "raftify:// URLs require dj-database-url 3.0 or later; run `pip install --upgrade dj-database-url`"
-        return logging.getLogger("raftify.django").warning(text)
+        return package_logger("raftify.django").warning(text)
     for scheme in SCHEMES:
         dj_database_url.register(scheme, _ENGINE)
 

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import builtins
 import json
 import logging
+import random
 import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
 from rich.text import Text
 
+import raftify_ffi
 from raftify_ffi import Slogger, kit
 from raftify_ffi._ffi import logs
 from raftify_ffi.cli import _render
@@ -84,6 +88,45 @@ async def test_a_failed_job_is_logged_with_its_message_and_traceback_escaped(
     assert_escaped(caplog.text)
     assert {f"OSError: {ESCAPED}", f"ValueError: {ESCAPED}"} <= {*caplog.text.splitlines()}
     assert ", in fail\n" in caplog.text
+
+
+def random_error(rng: random.Random, text: str, depth: int = 0) -> BaseException:
+    """Returns a tree of exceptions that has the text in every place that takes one."""
+    error: BaseException = rng.choice([ValueError(text), OSError(2, text, text), SyntaxError(text, (text, 1, 1, text))])
+    if depth < 3 and sys.version_info >= (3, 11) and rng.random() < 0.4:
+        error = builtins.ExceptionGroup(text, [random_error(rng, text, depth + 1) for _ in range(2)])
+    error.__notes__ = rng.choice([[], [text], ["a note", text], text])
+    try:
+        exec(compile("raise error", text, "exec"), {"error": error})
+    except Exception:
+        if depth < 3 and rng.random() < 0.6:
+            setattr(error, rng.choice(["__cause__", "__context__"]), random_error(rng, text, depth + 1))
+    return error
+
+
+@pytest.mark.parametrize("text", [TEXT, "ERROR forged", " \nERROR forged", "\n\nERROR forged", "a\u2028ERROR forged"])
+def test_no_text_in_an_exception_begins_a_line_of_its_traceback(caplog: pytest.LogCaptureFixture, text: str) -> None:
+    for seed in range(50):
+        logs.raft_log.handle(record_of("raftify.raft", random_error(random.Random(seed), text)))
+
+    assert_escaped(caplog.text)
+    assert "ERROR forged" in caplog.text
+    assert not [line for line in caplog.text.splitlines() if line.lstrip(" |").startswith("ERROR forged")]
+
+
+def record_of(logger: str, error: BaseException) -> logging.LogRecord:
+    """Returns a record as the package would log it."""
+    return logging.LogRecord(logger, logging.ERROR, logs.__file__, 1, "%s", (error,), (type(error), error, None))
+
+
+def test_the_loggers_of_the_integrations_escape_too(caplog: pytest.LogCaptureFixture) -> None:
+    package = Path(raftify_ffi.__file__).parent
+    plain = [file.name for file in package.glob("contrib/**/*.py") if "= logging.getLogger" in file.read_text()]
+    assert plain == []
+
+    logs.package_logger("raftify.celery").handle(record_of("raftify.celery", ValueError(TEXT)))
+    assert_escaped(caplog.text)
+    assert caplog.text.count(ESCAPED) == 2
 
 
 def test_a_logger_of_the_application_escapes_only_the_records_of_the_node(caplog: pytest.LogCaptureFixture) -> None:

@@ -15,7 +15,6 @@ starts again.
 from __future__ import annotations
 
 import hashlib
-import logging
 import sqlite3
 import threading
 import time
@@ -32,6 +31,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.loader import MigrationLoader
 
 from .... import dbapi
+from ...._ffi.logs import package_logger
 from ...._sql.client.attempts import this_process
 from ...._sql.client.results import Result
 from ...._sql.errors import is_fenced, is_locked, rollback_reason
@@ -42,7 +42,7 @@ from ...._util.frameworks import patch
 from ._settings import is_ours
 
 T = TypeVar("T")
-logger = logging.getLogger("raftify.django")
+logger = package_logger("raftify.django")
 
 TABLE: Final = "raftify_migration_lock"
 _EXISTS: Final = f"SELECT 1 FROM sqlite_master WHERE name = '{TABLE}'"
