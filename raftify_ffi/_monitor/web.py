@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import ipaddress
 import os
 import socket
 import socketserver
@@ -15,8 +16,10 @@ from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any, Final, cast
+from urllib.parse import urlsplit
 
 from .._errors import InvalidConfig
+from .._ffi.logs import raft_log
 from .._model.address import checked_address
 
 #: The colours and basic styles of both pages.
@@ -68,10 +71,30 @@ class Server(socketserver.ThreadingTCPServer):
             self.address_family = socket.AF_INET6
         super().__init__((host, port), handler)
         self.server_port: int = self.server_address[1]
+        bound = ipaddress.ip_address(self.server_address[0])
+        self._is_on_loopback = (getattr(bound, "ipv4_mapped", None) or bound).is_loopback
+        self._own_names = {name.lower().removesuffix(".") for name in ("localhost", host, socket.gethostname())}
         #: The open connections, oldest first.
         self._connections: dict[socket.socket, None] = {}
         self._lock = threading.Lock()
         _servers.add(self)
+
+    def accepts_host(self, header: str) -> bool:
+        """Checks a request's `Host`. On loopback, only this machine may connect. But a website in a local browser could
+        point its own name at 127.0.0.1, and then read the responses (DNS rebinding).
+
+        That does not work with an IP address, so any is accepted, with any port: probes and tunnels send their own.
+        """
+        if not self._is_on_loopback:
+            return True
+
+        try:
+            name = (urlsplit(f"//{header}").hostname or "").removesuffix(".")
+            if name not in self._own_names:
+                ipaddress.ip_address(name)
+        except ValueError:
+            return False
+        return True
 
     def get_request(self) -> tuple[socket.socket, Any]:
         try:
@@ -105,7 +128,7 @@ class Server(socketserver.ThreadingTCPServer):
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Ignores connection errors, which are expected when a client leaves during a response."""
         if not isinstance(sys.exc_info()[1], OSError):
-            super().handle_error(request, client_address)
+            raft_log.exception("cannot answer an HTTP request on port %d", self.server_port)
 
 
 class _HeaderReader:
@@ -123,7 +146,25 @@ class _HeaderReader:
 
 
 class Handler(BaseHTTPRequestHandler):
+    server: Server
+
     def parse_request(self) -> bool:
+        """Returns False if it has rejected the request."""
+        if not self._parse_within_limit():
+            return False
+
+        # A browser always sends the header, but the health checks of some load balancers do not.
+        if all(map(self.server.accepts_host, self.headers.get_all("Host", ()))):
+            return True
+        self.close_connection = True
+        text = (
+            "this port listens on loopback, so the Host header must be localhost or an IP address; use "
+            f"http://localhost:{self.server.server_port}/, or make your proxy send that host\n"
+        )
+        self.answer(403, text.encode())
+        return False
+
+    def _parse_within_limit(self) -> bool:
         stream = self.rfile
         self.rfile = cast(Any, _HeaderReader(stream.readline))
         try:

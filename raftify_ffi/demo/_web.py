@@ -1,7 +1,7 @@
 """The demo's web server. It listens only on the loopback interface.
 
-Any website open in a local browser can send requests to it. To prevent DNS rebinding and cross-site
-request forgery, it requires a local `Host` header, and an `Origin` header that is absent or matches it.
+Any website open in a local browser can send requests to it. `Handler` rejects a foreign `Host` header. To prevent
+cross-site request forgery, this server also requires an `Origin` header that is absent or matches it.
 """
 
 from __future__ import annotations
@@ -101,11 +101,9 @@ class Requests(Handler):
         return True
 
     def _is_for_us(self) -> bool:
-        """Checks `Host` and `Origin`. If either is foreign, responds with 403 and returns False."""
-        host = self.headers.get("Host", "")
-        # Any port is accepted, because the user may connect through a tunnel.
-        ours = host.partition(":")[0] in ("127.0.0.1", "localhost")
-        if ours and self.headers.get("Origin", f"http://{host}") == f"http://{host}":
+        """If the request comes from another site's page, responds with 403 and returns False."""
+        own_origin = f"http://{self.headers.get('Host', '')}"
+        if self.headers.get("Origin", own_origin) == own_origin:
             return True
         self.answer(HTTPStatus.FORBIDDEN, f"open http://127.0.0.1:{self.server.server_port}/ instead\n".encode())
         return False

@@ -8,10 +8,10 @@ import http.client
 from support.polling import TIMEOUT, eventually
 
 
-def request(addr: str, path: str, method: str = "GET") -> tuple[int, str]:
+def request(addr: str, path: str, method: str = "GET", host: str | None = None) -> tuple[int, str]:
     """Returns the status and the body."""
     with contextlib.closing(http.client.HTTPConnection(addr, timeout=TIMEOUT)) as connection:
-        connection.request(method, path)
+        connection.request(method, path, headers={} if host is None else {"Host": host})
         reply = connection.getresponse()
         return reply.status, reply.read().decode()
 

@@ -29,6 +29,7 @@ from support.archive.archiver import archived, archiving, commands_in, reasons, 
 from support.archive.archiver import catalog as catalog
 from support.archive.archiver import destination as destination
 from support.harness import free_addrs
+from support.node.monitoring_requests import request
 from support.polling import TIMEOUT, until
 from support.running.cli_runner import failure, raftify_cli
 from support.state_machines.stores import KeyValue
@@ -126,6 +127,7 @@ async def test_an_outage_queues_a_bounded_amount_and_fails_the_probe(raft_cluste
             assert get("/readyz") == (503, "no base backup yet\n")
             await archived(archiver, cluster[1].raft)
             assert get("/readyz") == (200, "ok\n")
+            assert request(addr, "/metrics", host="shop.example")[0] == 403
 
             destination.rejected = "/"
             written = await write(cluster, "a")

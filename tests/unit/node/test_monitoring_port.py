@@ -114,6 +114,34 @@ async def test_the_port_is_read_only_and_idle_clients_do_not_lock_out_a_probe(
         await asyncio.to_thread(use, addr)
 
 
+async def test_a_port_on_loopback_rejects_a_foreign_host(raft_cluster: RaftClusters) -> None:
+    raft = (await raft_cluster(kit.SharedState, nodes=1))[1].raft
+    own = ["localhost", "LocalHost.:9", "127.0.0.1:9", "[::1]:9", "10.0.0.1:8001", socket.gethostname()]
+    foreign = [
+        "shop.example",
+        "localhost.shop.example:8001",
+        "127.0.0.1.shop.example",
+        "localhost@shop.example",
+        "[",
+        "",
+    ]
+
+    def statuses(addr: str, hosts: list[str]) -> set[int]:
+        paths = "/", "/page.json", "/metrics", "/healthz"
+        return {request(addr, path, method, host)[0] for host in hosts for path in paths for method in ("GET", "HEAD")}
+
+    async with monitored(raft) as addr:
+        assert await asyncio.to_thread(statuses, addr, own) == {200}
+        assert await asyncio.to_thread(statuses, addr, foreign) == {403}
+        _, advice = await asyncio.to_thread(request, addr, "/", host="shop.example")
+        assert f"use http://localhost:{addr.partition(':')[2]}/" in advice
+
+
+def test_a_port_on_every_interface_accepts_the_name_of_a_service() -> None:
+    with web.Server("0.0.0.0", 0, web.Handler) as server:
+        assert server.accepts_host("raftify-0.raftify.default.svc:8001")
+
+
 @pytest.mark.parametrize("lines", [1, 8])
 async def test_the_headers_of_a_request_are_limited(raft_cluster: RaftClusters, lines: int) -> None:
     raft = (await raft_cluster(kit.SharedState, nodes=1))[1].raft
