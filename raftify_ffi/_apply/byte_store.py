@@ -32,8 +32,9 @@ class ByteStore(Store, Digests, Quota):
     """Calls the methods of the application's store, which are looked up once."""
 
     def __init__(self, store: object) -> None:
-        #: The application's object.
         self.original = store
+        #: Called before commands or a snapshot change the object.
+        self.on_change: Callable[[], None] = lambda: None
         self._apply, self._snapshot, self._restore = (_method(store, one) for one in ("apply", "snapshot", "restore"))
         self._restore_chunks = _optional_method(store, "restore_chunks")
         self._applied_index = _optional_method(store, "applied_index")
@@ -81,6 +82,7 @@ class ByteStore(Store, Digests, Quota):
 
     def begin_batch(self, batch: Batch) -> Apply:
         RUNS_BYTE_STORE.set(True)
+        self.on_change()
         apply = self._apply
         if not self.wants_applied:
             return apply
@@ -92,6 +94,7 @@ class ByteStore(Store, Digests, Quota):
 
     async def restore_chunks(self, chunks: Any) -> None:
         RUNS_BYTE_STORE.set(True)
+        self.on_change()
         if self._restore_chunks is None:
             done = self._restore(await in_thread(lambda: b"".join(chunks)))
         else:

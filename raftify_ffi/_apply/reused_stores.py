@@ -1,7 +1,7 @@
 """Resets a byte-level store that an earlier node has used, because a node replays its log onto the state that it finds.
 
 The first node takes a snapshot of the object, and each later one restores it. Remembering the applied index instead
-would lose data if the application has reset the object itself.
+would lose data if the application has reset the object itself. An object that cannot be reset is rejected.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 from .._errors import MachineFailed
-from .._ffi.logs import NodeLog
 from .._model.reentrancy import as_store
 from .._util.cancel_scope import CancelScope
-from .._util.latch import Latch
 from . import snapshot_io
 from .byte_store import ByteStore
 from .replies import text_of
@@ -28,14 +28,14 @@ _MAX_INITIAL_STATE_BYTES: Final = 16 << 20
 _SNAPSHOT_TIMEOUT_S: Final = 2.0
 
 
-class _Use(NamedTuple):
-    """The latest node of an object."""
+@dataclass
+class _Use:
+    """What nodes have done with an object."""
 
-    directory: Path
-    #: Weak, because the error that has stopped a node may refer to its store.
-    ended: weakref.ref[Latch[Any]]
     #: The object's state before its first node in each directory, if it is known.
-    initial: dict[Path, bytes | None]
+    initial: dict[Path, bytes] = field(default_factory=dict)
+    #: The directory of the last node that has changed the object. None while it has an initial state.
+    changed_in: Path | None = None
 
 
 #: By the id of the object, which need not be hashable.
@@ -44,33 +44,41 @@ _uses: Final[dict[int, _Use]] = {}
 _kept: Final[deque[tuple[ByteStore, object]]] = deque(maxlen=16)
 
 
-async def reset_if_reused(store: ByteStore, directory: Path, ended: Latch[Any], log: NodeLog) -> None:
-    """Called before a node applies anything. `ended` is set once that node has stopped."""
-    key, kind = id(store.original), type(store.original).__name__
-    earlier, advice = _uses.get(key), f"create a new {kind}() for each node"
-    if earlier is not None and (other := earlier.ended()) is not None and not other.is_set():
-        text = "its store object is shared with the running node in %s, so commands are applied twice; %s"
-        return log.warning(text, earlier.directory, advice)
-    _uses[key] = use = _Use(directory, weakref.ref(ended), earlier.initial if earlier else {})
-    if earlier is None:
+async def reset_if_reused(store: ByteStore, directory: Path) -> None:
+    """Called before a node applies anything. Raises `MachineFailed` if the log would be replayed onto a used state."""
+    use = _use_of(store)
+    advice = f"create a new {type(store.original).__name__}() for each node"
+
+    if (state := use.initial.get(directory)) is not None:
+        try:
+            await store.restore_chunks(_Chunks(state))
+        except Exception as error:
+            raise MachineFailed(f"cannot reset the reused store: restore raised {text_of(error)}; {advice}") from error
+        use.changed_in = None
+    elif not _has_snapshot(directory):
+        state = await _state_of(store)
+        if use.changed_in is not None and state not in use.initial.values():
+            raise MachineFailed(
+                f"the store object has the state of the earlier node in {use.changed_in}, and cannot be reset, so this "
+                f"node's state would not match its log; {advice}"
+            )
+        if state is not None:
+            use.initial[directory] = state
+        use.changed_in = None
+
+    store.on_change = partial(setattr, use, "changed_in", directory)
+
+
+def _use_of(store: ByteStore) -> _Use:
+    key = id(store.original)
+    if key not in _uses:
+        _uses[key] = _Use()
         try:
             weakref.finalize(store.original, _uses.pop, key, None)
         except TypeError:
             _kept.append((store, store.original))
             weakref.finalize(store, _uses.pop, key, None)
-    if directory not in use.initial:
-        state = None if _has_snapshot(directory) else await _state_of(store)
-        if earlier is not None and (state is None or state != use.initial.get(earlier.directory)):
-            text = "its store object was used by the node in %s, and may have state that the other members lack; %s"
-            log.warning(text, earlier.directory, advice)
-        use.initial[directory] = state
-    elif (state := use.initial[directory]) is not None:
-        try:
-            await store.restore_chunks(_Chunks(state))
-        except Exception as error:
-            raise MachineFailed(f"cannot reset the reused store: restore raised {text_of(error)}; {advice}") from error
-    elif not _has_snapshot(directory):
-        log.warning("its store object was used before and cannot be reset, so commands are applied twice; %s", advice)
+    return _uses[key]
 
 
 def _has_snapshot(directory: Path) -> bool:

@@ -76,7 +76,7 @@ class Digests(ABC):
 class Quota(ABC):
     """Lets the leader limit the size of the state (S28, state quota)."""
 
-    #: Whether `state_size` counts memory. Without a `state_quota`, the node then warns before memory runs out.
+    #: Whether `state_size` counts memory. Without a `state_quota`, the node then derives one from its memory.
     in_memory = False
     #: If this is not 0, the leader asks `judge` about commands of at least that many bytes below the quota too.
     judged_command_size = 0
@@ -204,6 +204,8 @@ class Store(ABC):
 
     #: What the store is (`store_kind.py`). It must match the node's directory and the other members.
     kind: str = BYTE_STORE
+    #: The application's object, which only one running node may use.
+    original: object = None
     facts = StoreFacts()
     #: The last of the supported versions, if it needs the same bytes on every node (S35, switch). Otherwise 0.
     switch_version = 0

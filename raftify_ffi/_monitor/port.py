@@ -48,9 +48,6 @@ _REUSE_FACTOR: Final = 50
 _MAX_REUSE_S: Final = 10.0
 _SHUTDOWN_POLL_S: Final = 0.2
 
-if TYPE_CHECKING:
-    pass
-
 
 class _OnLoop(Generic[T]):
     """Runs a coroutine function on the event loop for other threads. Concurrent callers share one run."""
@@ -109,25 +106,16 @@ class MonitoringPort(Server):
         await self._overview.close()
 
     def healthz(self) -> tuple[int, str]:
-        if self.is_starting:
-            return 200, "starting"
-        code, _ = self._raft.healthz()
-        return code, "ok" if code == 200 else str(self._raft.status.role)
+        return (200, "starting") if self.is_starting else self._raft.healthz()
 
     def readyz(self) -> tuple[int, str]:
-        """The reasons are fixed texts, because the node's own error messages can quote stored values."""
         if self.is_starting:
             return 503, "starting"
         if (health := self.healthz())[0] != 200:
             return health
         if self._caller.is_closed:
             return 503, "shutting down"
-        if (answer := self._readiness.result()) is None:
-            return 503, "the node's event loop is blocked"
-        if answer[0] == 200:
-            return answer
-        reason = "no leader" if self._raft.status.leader_id is None else "not caught up"
-        return 503, f"{reason}; for details, run raftify_cli status"
+        return self._readiness.result() or (503, "the node's event loop is blocked")
 
     def metrics(self) -> str:
         if self._is_sql:

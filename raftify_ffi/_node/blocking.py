@@ -28,6 +28,7 @@ from .._model.tls import TlsConfig
 from .._replicated.api.classes import RUNNING
 from .blocking_leadership import BlockingLeadership
 from .join import ClusterJoin
+from .probes import not_ready
 from .raft import Raft
 from .requested_ids import request_id, split_addresses
 
@@ -223,7 +224,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
         except RaftTimeout:
             return 503, f"the event loop of node {self.node_id} is blocked; look for a slow command or read"
         except Closed:
-            return 503, self.status.error or f"node {self.node_id} is closed"
+            return not_ready(self.status, is_closed=True)
 
     # ---- calls -------------------------------------------------------------------------------------------------------
 

@@ -46,7 +46,7 @@ class ByteServices(StoreServices):
     async def before_serving(self, applier: Applier) -> None:
         node = self._node
         if not self.store.is_durable and node.directory is not None:
-            reset = partial(reset_if_reused, self.store, Path(node.directory), node.ended, node.log)
+            reset = partial(reset_if_reused, self.store, Path(node.directory))
             await applier.scheduler.wait_for(as_store(reset))
 
     async def before_stop(self, timeout: float) -> None:

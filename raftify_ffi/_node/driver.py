@@ -5,7 +5,7 @@ The rest of `_node/` never asks what kind of store it has. The choices for a `Re
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
 from .._apply.byte_store import ByteStore, inspect_store
@@ -23,14 +23,15 @@ from .node_caller import NodeCaller
 from .services import NodeAccess, StoreServices
 
 
-def driver_for(original: object) -> StoreDriver:
-    """Raises `InvalidConfig` if the application's store is unusable.
+def driver_for(original: object, check_unused: Callable[[object], None]) -> StoreDriver:
+    """Raises `InvalidConfig` if the application's store is unusable. `check_unused` raises if a node is running with it.
 
     A node loads only its own driver. The package's `_PRELOADS` have usually imported that already.
     """
     if not isinstance(original, Replicated):
         return StoreDriver(original, inspect_store(original))
 
+    check_unused(original)  # a class's machine takes over its object as soon as it is created
     if original.__raftify_rules__.is_datastore:
         from .classes.datastore_driver import DatastoreDriver
 
@@ -56,6 +57,9 @@ class StoreDriver:
     def is_sql(self) -> bool:
         """Whether the store is an `SqliteStore`. Checking its name avoids importing the SQL layer."""
         return any(kind.__name__ == SQL_STORE for kind in type(self._original).__mro__)
+
+    def check_start(self) -> None:
+        """Raises `InvalidConfig` if the store has become unusable since the node was built."""
 
     def plan(self, node_id: int, peers: Mapping[int, str], config: Config) -> NodePlan:
         return NodePlan.of_node(node_id, peers, self.store.kind == SQL_STORE, config.disk_reserve)

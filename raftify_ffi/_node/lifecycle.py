@@ -12,11 +12,13 @@ it has stopped.
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Final
 
-from .._bridge.registry import nodes_and_clients
-from .._errors import ApplyError, RaftError, error_from_json
+from .._bridge.registry import nodes_and_clients, reap_closed_loops
+from .._errors import ApplyError, InvalidConfig, RaftError, error_from_json
 from .._ffi.constants import EVENT_CLOSED, EVENT_COMPLETION, EVENT_LOG, EVENT_NOTICE
 from .._ffi.event_queue import Record
 from .._ffi.logs import hand_over
@@ -30,6 +32,9 @@ from .running import RunningNode
 from .shutdown import Shutdown
 from .startup import Startup
 from .store_host import StoreHost
+
+#: Nodes on different threads may start at the same time.
+_claiming_store: Final = threading.Lock()
 
 
 class Lifecycle:
@@ -46,21 +51,32 @@ class Lifecycle:
         logger: object,
         spans: ApplySpans | None,
     ) -> None:
+        driver.check_start()
         self._given_addr = addr
+        #: Whether this node may use the store object until it has stopped.
+        self._has_store = False
         plan = driver.plan(node_id, peers or {}, config)
 
         self.node = RunningNode(node_id, addr, config.request_timeout, logger)
         self.host = StoreHost(self.node, driver.new_services, config, plan, spans)
         self.shutdown = Shutdown(self, self.node, self.host, config)
         conflict = DirectoryConflict(self.node.log, _is_held_here, lambda: self.node.stop.has_begun)
-        self.startup = Startup(
-            self, self.node, self.host, self.shutdown, config, peers, self._close_predecessor, conflict
-        )
+        self.startup = Startup(self, self.node, self.host, self.shutdown, config, peers, self._before_open, conflict)
 
     @property
     def can_be_retried(self) -> bool:
         """Whether startup has failed, and has released everything."""
         return self.startup.was_aborted and self.node.ended.is_set()
+
+    async def _before_open(self, directory: Path) -> None:
+        await self._close_predecessor(directory)
+
+        original = self.host.store.original
+        with _claiming_store:
+            for other in _nodes_with(original):
+                if other._has_store and other is not self:
+                    raise _shared_store_error(original, other)
+            self._has_store = True
 
     async def _close_predecessor(self, directory: Path) -> None:
         """Closes the node that an earlier run of the same notebook cell has started. Its variable is usually gone."""
@@ -110,3 +126,30 @@ class Lifecycle:
 def _is_held_here(directory: Path) -> bool:
     """Returns whether a node of this process holds the directory."""
     return any(isinstance(one, Lifecycle) and one.node.directory == str(directory) for one in nodes_and_clients())
+
+
+def check_unused(original: object, addr: str) -> None:
+    """Raises `InvalidConfig` if a node runs with this store object, unless a node at `addr` may replace it in a notebook."""
+    reap_closed_loops()
+    for other in _nodes_with(original):
+        may_be_replaced = in_notebook() and other._given_addr == addr
+        if not may_be_replaced:
+            raise _shared_store_error(original, other)
+
+
+def _nodes_with(original: object) -> list[Lifecycle]:
+    """Returns the nodes of this process that have this store object, and have not stopped."""
+    if original is None:
+        return []
+    running = (one for one in nodes_and_clients() if isinstance(one, Lifecycle) and not one.node.ended.is_set())
+    return [one for one in running if one.host.store.original is original]
+
+
+def _shared_store_error(original: object, other: Lifecycle) -> InvalidConfig:
+    kind = type(original).__name__
+    return InvalidConfig(
+        f"store: {other.node.name} at {other.node.addr} is already running with this {kind} object, and two nodes would "
+        f"both apply their commands to it; create a new {kind}() for each node",
+        field="store",
+        value=original,
+    )

@@ -10,6 +10,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
 
@@ -48,13 +49,13 @@ from .._util.cancel_scope import despite_cancellation
 from .conditions import wait_for_conditions
 from .driver import driver_for
 from .leadership import Leadership
-from .lifecycle import Lifecycle
+from .lifecycle import Lifecycle, check_unused
+from .probes import liveness, not_ready
 from .read import Read, run_reader
 from .requested_ids import completed_ticket, request_id, resolve_id, split_addresses
 from .running import RunningNode
 from .set_version import set_version
 from .voter_replacement import replace_lost_voters
-from .wait_reason import awaited
 
 if TYPE_CHECKING:
     from .blocking import BlockingRaft
@@ -114,7 +115,7 @@ class Raft(Generic[S]):
             text = "node %d ignores the setting raft.id = %r, because it was given its own id; remove the setting"
             raft_log.warning(text, node_id, configured, extra={"node_id": node_id})
 
-        self._driver = driver_for(store)
+        self._driver = driver_for(store, partial(check_unused, addr=self._raft_addr))
 
         self._peers = checked_peers(peers if peers is not None else config.initial_peers)
         if self._peers and node_id in self._peers and len(learners_of(self._peers)) == len(self._peers):
@@ -636,28 +637,27 @@ class Raft(Generic[S]):
         """Returns the HTTP status and body for a liveness probe such as `/healthz`.
 
         The status is 200 while the node is running, and 503 if it is stopped or removed. A node that is waiting for
-        its peers counts as healthy, because restarting it would not help.
+        its peers counts as healthy, because restarting it would not help. The body is safe to publish: the cause of a
+        failure is only in the log and in `status.error`.
         """
-        status = self.status
-        if status.role in (Role.STOPPED, Role.REMOVED):
-            return 503, f"{status.role}: {status.error}" if status.error else str(status.role)
-        return 200, "ok"
+        return liveness(self.status)
 
     async def readyz(self, *, timeout: Duration = 1.0) -> tuple[int, str]:
         """Returns the HTTP status and body for a readiness probe such as `/readyz`.
 
         The status is 200 if the node knows a leader and has applied everything that was committed before it started.
-        If that is not the case within `timeout` seconds, it is 503 and the body gives the reason.
+        If that is not the case within `timeout` seconds, it is 503. The body then gives a short reason, which is safe
+        to publish. `wait_for(ready=True, leader=True)` raises an error with the details.
         """
         try:
             status = self.status
             if status.role is not Role.REMOVED:
                 status = await self.wait_for(ready=True, leader=True, timeout=timeout)
         except RaftError as error:
-            return 503, str(error)
+            return not_ready(self.status, is_closed=isinstance(error, Closed))
 
         if status.role is Role.REMOVED:  # it may still remember its last leader
-            return 503, awaited(status, {})
+            return not_ready(status, is_closed=False)
         return 200, "ok"
 
     def events(self, *, timeout: Duration | None = None) -> EventStream:

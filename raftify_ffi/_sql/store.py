@@ -193,7 +193,9 @@ class SqliteStore:
         set_up = partial(_set_up, self._extensions, self._on_connect) if self._extensions else self._on_connect
         path = resolved(self._path.parent) / self._path.name
         settings = StoreSettings(path, self._limits, set_up, self._sqlite, self._versions, self._skip_schema_check)
-        return SqlNodeStore(settings, self.query, self._set_node)
+        store = SqlNodeStore(settings, self.query, self._set_node)
+        store.original = self
+        return store
 
     def _set_node(self, node: SqlNodeStore | None) -> None:
         self._node = node

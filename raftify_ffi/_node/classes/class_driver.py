@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..._errors import InvalidConfig
 from ..._model.config import Config
 from ..._replicated.api.classes import Replicated
 from ..._replicated.api.nodes import Machine
@@ -17,6 +18,12 @@ class ClassDriver(StoreDriver):
 
     def __init__(self, original: Replicated) -> None:
         super().__init__(original, self._machine_class(original))
+
+    def check_start(self) -> None:
+        if not self.store.owns_original:
+            kind = type(self._original).__name__
+            text = f"store: this {kind} object was also passed to another node; create a new {kind}() for each node"
+            raise InvalidConfig(text, field="store", value=self._original)
 
     def new_caller(self, node_id: int, config: Config) -> ClassCaller:
         return ClassCaller(node_id, config, self._original, self.store)

@@ -103,7 +103,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._warned: set[str] = set()
 
         #: The object passed to the node. It holds the state of the newest version.
-        self._own = state
+        self.original = self._own = state
         self.state = state
         #: Whether this node has received the cluster's state.
         self.has_begun = False
@@ -213,7 +213,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.limits.release_state()
         self.size.release_state()
         self.bootstrap = Bootstrap()  # a rejection names the state
-        del self.state, self._own
+        del self.state, self._own, self.original
 
     def state_size(self) -> int:
         return self.size.estimate()
@@ -374,6 +374,11 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def _raise_format(self, format: int) -> None:
         if format > self._moment._format and self.has_begun:
             self.enter(self.declared[self.interface.version].in_format(format), self.state)
+
+    @property
+    def owns_original(self) -> bool:
+        """False once another machine has been created with the same object."""
+        return vars(self._own).get(RESERVED_ATTRIBUTE) is self._moment
 
     def _shared_state_error(self) -> WrongDirectory:
         kind = type(self.state).__name__

@@ -121,8 +121,10 @@ async def test_a_leading_canary_is_held_back_until_it_is_rolled_back(
         await until(lambda: cluster[1].status.leader_id in (2, 3))
 
         code, reason = await cluster[1].raft.readyz(timeout=0.01)
-        assert code == 503
-        assert error in reason
+        assert (code, reason) == (
+            503,
+            "node 1 has not caught up, and reports an error; for details, run raftify_cli status",
+        )
         with pytest.raises(NotLeader, match="state is invalid"):
             await cluster[1].raft.snapshot()
         with pytest.raises(NotLeader, match="state is invalid"):

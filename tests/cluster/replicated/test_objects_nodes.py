@@ -324,18 +324,6 @@ async def test_a_log_of_another_program_is_not_begun_in(tmp_path: Path, monkeypa
         await node.run()
 
 
-async def test_an_object_that_two_nodes_were_given_stops_the_first(tmp_path: Path) -> None:
-    accounts = Accounts()
-    async with one_node(tmp_path / "one", accounts) as raft:
-        await raft.call(Accounts.deposit, "ann")
-        async with one_node(tmp_path / "two", accounts) as other:
-            await other.call(Accounts.deposit, "ann")
-            with pytest.raises(Exception, match="was also passed to another node"):
-                await raft.call(Accounts.deposit, "ann")
-            with pytest.raises(MachineFailed, match=r"create a separate Accounts\(\)"):
-                await raft.wait()
-
-
 async def test_whether_a_command_was_refused_is_compared_between_nodes(raft_cluster: RaftClusters) -> None:
     """Without `verify_results`, too."""
     strange: list[Accounts] = []
