@@ -153,6 +153,8 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   store_disk_room               -          disk space that the state machine has: see below
 ///   state_quota                   0          size of state that this member can hold; 0: no limit
 ///   enforce_state_quota           true       reject commands at state_quota; false: only report it
+///   state_quota_is_derived        false      state_quota is a derived default: see below
+///   enforce_derived_quotas        false      enforce the voters' derived quotas: see below
 ///   answers_queries               false      the state machine answers queries: see below
 ///   language                      -          language of the state machine: see below
 ///   store_kind                    -          what the state machine is: see below
@@ -269,7 +271,8 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// and if they free space. With "0 0", the node accepts no commands, and its status shows the reason.
 ///
 /// "state_quota": the cluster uses the smallest value among the members that enforce theirs, unless
-/// raftify_set_state_quota has set one.
+/// raftify_set_state_quota has set one. A value with "state_quota_is_derived" is enforced only while its member is
+/// a voter, and only by a leader that has "enforce_derived_quotas", which raftify_node_set can change.
 ///
 /// "answers_queries": with "true", the node delivers each query as RAFTIFY_EVENT_QUERY. Otherwise it
 /// rejects queries. In the push form, set the `query` callback of raftify_machine instead.

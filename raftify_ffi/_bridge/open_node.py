@@ -101,7 +101,7 @@ class Opening:
 
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
             settings["state_quota"] = plan.state_quota
-            settings["enforce_state_quota"] = False
+            settings["state_quota_is_derived"] = True
         if store.switch_version:
             settings["switch_version"] = store.switch_version
             settings["switch_checked_index"] = 0

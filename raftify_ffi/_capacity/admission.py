@@ -42,7 +42,7 @@ class WorkShare:
         if quota is not None and own > work_for_quota(quota):
             raise QuotaExceeded(
                 f"{what} needs more than {work_for_quota(quota):,} bytes of memory, but the state quota is {quota:,} bytes; "
-                "split it into several calls, or raise the state quota"
+                "split it into several calls, or raise the state quota with `raftify_cli quota set ADDR SIZE`"
             )
         _check_size(what, own, self.plan.largest_command(quota, state_size), "split it into several calls")
         self.check_free(what, needed)

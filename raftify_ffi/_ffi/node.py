@@ -252,6 +252,9 @@ class NativeNode(Pointer):
 
     # ---- reports, most of which the C ABI takes as settings ----------------------------------------------------------
 
+    def enforce_derived_quotas(self) -> None:
+        self.change_setting("enforce_derived_quotas", True)
+
     def report_state_size(self, size: int) -> None:
         self._call_keeping_gil(_report_state_size, size)
 

@@ -136,8 +136,9 @@ class Config:
             default, it follows from the size of the disk.
         state_quota: The size of state that this node can hold. The cluster uses the smallest value among its members,
             unless `Raft.set_state_quota` has set one. At the quota, commands that add data raise `QuotaExceeded`.
-            By default, a `Replicated` class only gets a warning when it nears what the memory can hold. 0 means none.
-        enforce_state_quota: If False, `state_quota` is only reported, and no command is rejected because of it.
+            A `Replicated` class derives the default from the node's memory. That default is enforced for a datastore's
+            voters, and otherwise only warns. 0 means none.
+        enforce_state_quota: If False, this node's quota is only reported, and no command is rejected because of it.
         max_proposal_size: The maximum size of a command. A larger one raises `ProposalTooLarge`. It must be the same
             on every node.
         max_pending_proposals: The maximum number of proposals and reads waiting on this node. Further calls raise

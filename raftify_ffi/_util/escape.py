@@ -38,7 +38,7 @@ def escape_traceback(error: BaseException) -> str:
 
 
 def _escape_own_text(report: traceback.TracebackException) -> None:
-    """Once a traceback is formatted, the line breaks in its texts cannot be told from those of its layout."""
+    """Escapes before formatting, because afterwards a line break in a message looks like one of the layout."""
     line = escape("".join(report.format_exception_only()).strip())
     vars(report)["format_exception_only"] = lambda **options: iter([f"{line}\n"])
     for frame in report.stack:

@@ -319,6 +319,7 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         release: String::new(),
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         enforce_state_quota: false,
+        state_quota_is_derived: false,
         state_quota: 0,
         code: String::new(),
         left_behind: Default::default(),

@@ -8,5 +8,5 @@
 - `release_checks.py`: owns `changed_code.py` and `replay_check.py`, which uses `hash_writer.py` and `own_replay.py`.
 - `development_advice.py`: what to add to the refusal of a release.
 - `datastore_driver.py`, `datastore_services.py` and `datastore_host.py`: what a datastore adds, such as the check of its
-  schema. `schema_file.py`: its last schema. Other classes do not load these.
+  schema. `schema_file.py`: its last schema. `own_quota.py`: a small learner's warning. Other classes do not load these.
 """

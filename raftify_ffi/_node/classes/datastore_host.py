@@ -29,6 +29,10 @@ class DatastoreHost(ClassHost):
     def report_duplicates(self, text: str) -> None:
         self._reports.set_notice("duplicates", text, is_alarm=False)
 
+    def enforce_derived_quotas(self) -> None:
+        with suppress(RaftError):  # the node has stopped
+            self._native.enforce_derived_quotas()
+
     def note_running_batch(self) -> None:
         self._batches += 1
         with suppress(RaftError):  # the node has stopped

@@ -6,6 +6,7 @@ is checked when the node has caught up.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -15,10 +16,13 @@ from ..._errors import RaftError, StorageError, WrongDirectory, plain_copy
 from ..._ffi.offline import inspect
 from ..._replicated.api.datastores import DatastoreMachine
 from ..._util.threads import in_thread
+from ..leadership import Member
+from ..node_caller import NodeCaller
 from ..services import NodeAccess
 from .class_services import ClassServices
 from .datastore_host import DatastoreHost
 from .development_advice import add_development_advice, with_development_advice
+from .own_quota import watch_own_quota
 from .schema_file import load_schema
 
 #: After a graceful stop, only a few of the engine's own entries follow the snapshot.
@@ -50,6 +54,10 @@ class DatastoreServices(ClassServices):
             is_snapshot_final = is_supported and await in_thread(lambda: _is_snapshot_final(directory, version))
             self._machine.begin_start(checks_snapshot=is_snapshot_final)
         return await super().open(directory, check_free)
+
+    def spawn_tasks(self, raft: Member, caller: NodeCaller) -> list[asyncio.Task[None]]:
+        work = watch_own_quota(self._node, self._config, self._machine.work.plan.state_quota, self._reports)
+        return [*super().spawn_tasks(raft, caller), self._node.spawn("own_quota", "the quota check", work)]
 
     def _check_cluster(self) -> None:
         try:

@@ -160,6 +160,8 @@ class DatastoreMachine(Machine, Prepare):
         self._raise_format(batch.format)
         self.forget_strays()
         self.node_host.note_running_batch()
+        if any(len(call) >= self.judged_command_size for call, _ in batch.proposals):
+            self.node_host.refresh_quota()  # it limits a large command's memory, and may have changed while idle
         last_index = max(self.index, self._reached_index)
         return BatchRun(self, self._binding, self._dispatcher, batch, last_index, self.compatibility.extension).run()
 
@@ -287,6 +289,7 @@ class DatastoreMachine(Machine, Prepare):
         self.has_begun = True
         self.enter(interface, state)
         self.size.reset(0)
+        self.node_host.enforce_derived_quotas()
 
         if ALARMS in interface.layout.parts and not has_alarm_handler(interface.cls):
             text = (

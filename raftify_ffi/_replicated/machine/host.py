@@ -62,6 +62,9 @@ class MachineHost:
     def note_running_batch(self) -> None:
         """Called before a datastore runs a batch, which may block the event loop (S42, choice of leader)."""
 
+    def enforce_derived_quotas(self) -> None:
+        """Called when the state has become a datastore, whose leader can tell which commands add nothing (S28)."""
+
     def refresh_quota(self) -> None:
         """Passes the cluster's current quota to `StateSize.set_limit`."""
 

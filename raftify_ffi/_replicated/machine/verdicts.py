@@ -251,7 +251,7 @@ def _declared_growth(
         if size > limit:
             raise Refused(
                 f"{_describe(call)} could return {size:,} bytes, but the limit is {limit:,} with this state quota; "
-                "split it into several calls, or raise the state quota",
+                "split it into several calls, or raise the state quota with `raftify_cli quota set ADDR SIZE`",
                 code="raftify.too_large",
                 data={"limit": limit},
             )

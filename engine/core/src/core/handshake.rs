@@ -6,6 +6,7 @@ use crate::compatibility::AnnouncedFormats;
 use crate::peers::bootstrap::is_fresh;
 use crate::peers::handshake::{Finding, REJOIN, check_store, is_somebody_elsewhere, was_removed};
 use crate::peers::rivals::place_of;
+use crate::peers::table::AnnouncedQuota;
 use crate::repair::request::check_repairs;
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::error::{Error, ErrorCode};
@@ -14,6 +15,7 @@ use crate::types::wire::{Hello, PROTOCOL_VERSION, Verdict, Welcome};
 impl Core {
     /// The `Hello` that this node sends to the given peer.
     pub fn hello(&self, to: NodeId) -> Hello {
+        let quota = AnnouncedQuota::of(&self.local);
         Hello {
             version: PROTOCOL_VERSION,
             node_id: self.local.id,
@@ -40,8 +42,9 @@ impl Core {
             switch_checked_index: self.local.config.switch_checked_index,
             switch_revision: self.announced_checks.revision,
             store_kind: self.local.config.store_kind.clone(),
-            state_quota: self.local.config.state_quota,
-            enforce_state_quota: self.local.config.enforce_state_quota && self.local.config.state_quota > 0,
+            state_quota: quota.bytes,
+            enforce_state_quota: quota.enforced,
+            state_quota_is_derived: quota.derived,
             digest_version: self.local.config.digest_version,
             repairs: self.local.config.repairs,
             awaits_admission: true,

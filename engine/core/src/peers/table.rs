@@ -37,6 +37,20 @@ pub(crate) struct AnnouncedQuota {
     /// 0 if it has none.
     pub bytes: u64,
     pub enforced: bool,
+    /// Whether the member's role and the leader's state machine decide if it is enforced.
+    pub derived: bool,
+}
+
+impl AnnouncedQuota {
+    pub fn of(local: &Local) -> Self {
+        let config = &local.config;
+        let may_enforce = config.enforce_state_quota && config.state_quota > 0;
+        Self {
+            bytes: config.state_quota,
+            enforced: may_enforce && !config.state_quota_is_derived,
+            derived: may_enforce && config.state_quota_is_derived,
+        }
+    }
 }
 
 /// Another cluster, seen at a peer's address.
@@ -345,7 +359,11 @@ impl PeerTable {
             sends_reports: hello.sends_reports,
             release: language_name(&hello.release),
             language: language_name(&hello.language),
-            quota: AnnouncedQuota { bytes: hello.state_quota, enforced: hello.enforce_state_quota },
+            quota: AnnouncedQuota {
+                bytes: hello.state_quota,
+                enforced: hello.enforce_state_quota,
+                derived: hello.state_quota_is_derived,
+            },
             code: if hello.code.len() <= MAX_CODE_BYTES { hello.code.clone() } else { String::new() },
             at: local.now,
             connected: before.is_some_and(|s| s.connected),

@@ -8,6 +8,7 @@ use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
 use crate::own_entries::Planned;
 use crate::peers::table::{AnnouncedQuota, PeerTable};
+use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
@@ -67,14 +68,28 @@ impl Growth {
     }
 }
 
+/// A quota, and whether it rejects commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Quota {
+    pub bytes: u64,
+    pub enforced: bool,
+}
+
 /// The cluster's quota, as far as this node has heard from the members.
-pub(crate) fn quota(local: &Local, peers: &PeerTable) -> Option<AnnouncedQuota> {
+pub(crate) fn quota(local: &Local, peers: &PeerTable) -> Option<Quota> {
     if local.cluster.state_quota > 0 {
-        return Some(AnnouncedQuota { bytes: local.cluster.state_quota, enforced: true });
+        return Some(Quota { bytes: local.cluster.state_quota, enforced: true });
     }
-    let own = AnnouncedQuota { bytes: local.config.state_quota, enforced: local.config.enforce_state_quota };
-    let others = local.cluster.members().iter().filter_map(|member| Some(peers.info(member.id)?.quota));
+    let own = member_quota(local, local.id, AnnouncedQuota::of(local));
+    let members = local.cluster.members().iter();
+    let others = members.filter_map(|member| Some(member_quota(local, member.id, peers.info(member.id)?.quota)));
     others.chain([own]).filter(|quota| quota.bytes > 0).min_by_key(|quota| (!quota.enforced, quota.bytes))
+}
+
+/// The cluster does not depend on a learner, so a learner's default must not stop its writes.
+fn member_quota(local: &Local, id: NodeId, announced: AnnouncedQuota) -> Quota {
+    let enforces_derived = local.config.enforce_derived_quotas && local.cluster.is_voter(id);
+    Quota { bytes: announced.bytes, enforced: announced.enforced || (announced.derived && enforces_derived) }
 }
 
 pub(crate) fn enforced_quota(local: &Local, peers: &PeerTable) -> Option<u64> {
@@ -91,7 +106,7 @@ pub(super) fn quota_exceeded(local: &Local, peers: &PeerTable, pipeline: &ApplyP
     let (size, quota) = (pipeline.state_size.unwrap_or(0), quota(local, peers).map_or(0, |quota| quota.bytes));
     let text = format!(
         "the state has {size} bytes and has reached its quota of {quota} bytes, so only commands that free space are accepted; \
-         delete data or raise the state quota"
+         delete data or raise the state quota with `raftify_cli quota set ADDR SIZE`"
     );
     Rejection::new(ErrorCode::QuotaExceeded, &text)
 }
@@ -142,10 +157,11 @@ impl PrepareStep {
 mod tests {
     use super::*;
     use crate::PREPARE_FORMAT;
-    use crate::test_cores::lone_leader;
+    use crate::test_cores::{follower, leader_hello, lone_leader, welcome};
     use crate::types::machine::{MachineAnswer, MachineRequest};
     use crate::types::prepare::PrepareVerdict;
     use crate::types::request::Request;
+    use crate::types::wire::Hello;
 
     /// Proposes commands of these sizes, one at a time, to a state machine that rejects whatever it is asked about.
     /// Returns the sizes of the applied ones.
@@ -181,6 +197,31 @@ mod tests {
         assert_eq!(errors.len() + applied.len(), sizes.len());
         assert!(errors.iter().all(|error| error.code == ErrorCode::QuotaExceeded && error.message == "no room"));
         applied
+    }
+
+    #[test]
+    fn s28_a_derived_quota_is_enforced_for_a_voter_once_the_state_machine_asks_for_it() {
+        let mut core = follower();
+        (core.local.config.state_quota, core.local.config.state_quota_is_derived) = (900, true);
+        let hello = Hello { state_quota: 500, state_quota_is_derived: true, ..leader_hello(20) };
+        let peer = hello.node_id;
+        welcome(&mut core, hello);
+        assert_eq!(quota(&core.local, &core.peers), Some(Quota { bytes: 500, enforced: false }));
+
+        core.local.config.change("enforce_derived_quotas", "true").unwrap();
+        assert_eq!(quota(&core.local, &core.peers), Some(Quota { bytes: 500, enforced: true }));
+
+        let cluster = std::sync::Arc::make_mut(&mut core.local.cluster);
+        cluster.voters.retain(|id| *id != peer);
+        cluster.learners.push(peer);
+        assert_eq!(quota(&core.local, &core.peers), Some(Quota { bytes: 900, enforced: true }));
+
+        // A leader that does not know derived quotas must only report this one.
+        let own = core.hello(peer);
+        assert!(own.state_quota_is_derived && !own.enforce_state_quota);
+
+        core.local.config.enforce_state_quota = false;
+        assert_eq!(quota(&core.local, &core.peers), Some(Quota { bytes: 500, enforced: false }));
     }
 
     #[test]

@@ -32,8 +32,9 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 16] = [
+const SET_BY_MACHINE: [&str; 17] = [
     "activate_format",
+    "enforce_derived_quotas",
     "leader_job",
     "machine_paused",
     "machine_progress",
@@ -278,6 +279,11 @@ settings! {
     state_quota: u64 = 0, number;
     /// Whether commands are rejected at `state_quota`. Otherwise it is only reported.
     enforce_state_quota: bool = true, boolean;
+    /// Whether `state_quota` is a derived default. It is then enforced only while this member is a voter,
+    /// and only by a leader that has `enforce_derived_quotas`.
+    state_quota_is_derived: bool = false, boolean;
+    /// The state machine sets this once it can detect which commands add nothing to the state.
+    enforce_derived_quotas: bool = false, boolean;
     /// Whether the application's state machine answers queries.
     answers_queries: bool = false, boolean;
     /// The state machine's language runtime, including the version that its results may depend on, such as

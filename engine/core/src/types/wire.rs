@@ -98,6 +98,9 @@ pub struct Hello {
     /// Whether the sender wants that quota enforced, and not only reported.
     #[prost(bool, tag = "28")]
     pub enforce_state_quota: bool,
+    /// Whether that quota is a derived one, which is enforced only for a voter. `enforce_state_quota` is then false.
+    #[prost(bool, tag = "80")]
+    pub state_quota_is_derived: bool,
     /// The fingerprint of the sender's state machine code, or empty (S29, changed code).
     #[prost(string, tag = "32")]
     pub code: String,

@@ -123,6 +123,7 @@ impl Driver {
             "activate_format"
                 | "code_error"
                 | "code_notice"
+                | "enforce_derived_quotas"
                 | "leader_job"
                 | "machine_paused"
                 | "machine_progress"
