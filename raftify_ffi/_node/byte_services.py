@@ -30,9 +30,10 @@ class ByteServices(StoreServices):
         self.reconfigure(access.config)
 
     def reconfigure(self, config: Config) -> None:
-        # A durable store replays nothing anyway.
         is_automatic = any((config.snapshot_entries, config.snapshot_bytes, config.snapshot_interval))
-        self.takes_final_snapshot = is_automatic and self.store.has_snapshots and not self.store.is_durable
+        # A durable store replays nothing anyway, and one with a prepare step must finish its open transaction.
+        is_plain = not self.store.is_durable and self.store.prepare_step is None
+        self.takes_final_snapshot = is_automatic and is_plain and self.store.has_snapshots
 
     async def open(self, directory: Path, check_free: Callable[[Path], None]) -> dict[str, object]:
         settings: dict[str, object] = {"store_code_id": store_code_id(self.store.original)}

@@ -19,6 +19,7 @@ async def test_the_jump_does_not_count_as_unapplied_entries(tmp_path):
 
     async with one_node(tmp_path / "lost", KeyValue(), raft_config=QUICK_ELECTIONS) as lost:
         await lost.propose(b"a=1")
+        await lost.close(timeout=0)  # without a final snapshot
     rebuild(tmp_path / "lost" / "node-1", tmp_path / "recovered", {1: lost.addr})
 
     config = quick_config(tmp_path / "recovered", raft_config=QUICK_ELECTIONS)

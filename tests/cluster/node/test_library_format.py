@@ -159,7 +159,8 @@ async def test_replay_rehearse_restore_and_recover_keep_the_format_of_each_comma
     expected = [["old", 1], ["new", 2]]
 
     def node(directory: str, format: int) -> Raft[Recorder]:
-        return Raft.build(1, addr, kind(format), quick_config(tmp_path / directory), {1: addr})
+        config = quick_config(tmp_path / directory, shutdown_snapshot_timeout=0)  # so that the log is replayed
+        return Raft.build(1, addr, kind(format), config, {1: addr})
 
     async with node("source", 1) as raft:
         await raft.propose(b"old")

@@ -15,7 +15,7 @@ from support.state_machines.stores import KeyValue, Scripted
 
 async def test_a_node_is_ready_once_its_store_has_what_was_committed_before_it_started(tmp_path: Path) -> None:
     store = Scripted()
-    async with one_node(tmp_path, store) as raft:
+    async with one_node(tmp_path, store, shutdown_snapshot_timeout=0) as raft:
         store.gate.set()
         await raft.propose_many([b"a=1", b"wait", b"b=2"])
     store = Scripted()
