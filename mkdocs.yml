@@ -46,6 +46,9 @@ nav:
           - integrations/celery.md
           - integrations/apscheduler.md
           - integrations/limits.md
+      - Secure a cluster:
+          - guides/secrets.md
+          - guides/certificates.md
       - Containers and backups:
           - operations/containers.md
           - operations/custom-image.md

@@ -1,4 +1,4 @@
-# Three nodes and the archiver on one machine, without TLS. See docs/operations/containers.md.
+# Three nodes and the archiver on one machine. See docs/operations/containers.md.
 name: raftify
 
 x-node: &node
@@ -11,13 +11,14 @@ x-node: &node
   tmpfs: [/tmp]
   cap_drop: [ALL]
   environment:
+    RAFTIFY_SECRET: ${NODE_SECRET:?create .env with credentials.sh, as docs/operations/containers.md shows}
     RAFTIFY_SERVE_ID: hostname
     RAFTIFY_SERVE_PEERS: 1=raftify-0:7001,2=raftify-1:7001,3=raftify-2:7001
     RAFTIFY_SERVE_HTTP: 0.0.0.0:8001
     RAFTIFY_SERVE_SQL: ${RAFTIFY_SERVE_SQL:-false}
     RAFTIFY_SERVE_ON_CONNECT: ${RAFTIFY_SERVE_ON_CONNECT:-}
     RAFTIFY_SERVE_STATE_QUOTA: ${RAFTIFY_SERVE_STATE_QUOTA:-}
-    RAFTIFY_ENDPOINTS: raftify-0:7001,raftify-1:7001,raftify-2:7001
+    RAFTIFY_ENDPOINTS: &endpoints raftify-0:7001,raftify-1:7001,raftify-2:7001
   healthcheck:
     test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8001/readyz', timeout=5)"]
     interval: 10s
@@ -41,6 +42,9 @@ services:
   archiver:
     <<: *node
     command: [archive, run, /data/archive, --keep, 7d, --http, "0.0.0.0:8001"]
+    environment:
+      RAFTIFY_ACCESS_TOKEN: ${ADMIN_TOKEN:?create .env with credentials.sh, as docs/operations/containers.md shows}
+      RAFTIFY_ENDPOINTS: *endpoints
     tmpfs: []
     volumes: ["archive:/data", /tmp] # a base backup passes through /tmp, so it must not be in memory
     depends_on:

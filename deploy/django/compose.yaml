@@ -16,6 +16,7 @@ x-site: &site
     DJANGO_SUPERUSER_PASSWORD: admin
     HOME: /tmp # for the control socket of gunicorn
     PYTHONUNBUFFERED: "1"
+    RAFTIFY_ACCESS_TOKEN: ${CLIENT_TOKEN:?create .env with credentials.sh, as docs/operations/containers.md shows}
   restart: unless-stopped
   depends_on:
     migrate: {condition: service_completed_successfully}

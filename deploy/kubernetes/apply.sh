@@ -62,6 +62,12 @@ peer_count=$(echo "$peers" | tr , '\n' | grep -c = || true)
 [ "$min_available" = $((replicas - 1)) ] ||
     fail "nothing was applied: there are $replicas replicas, but minAvailable is $min_available; set it to $((replicas - 1))"
 
+# A node with certificates cannot connect to one with a secret, so the pods cannot change over one at a time.
+former_volumes=$(kube get statefulset/raftify --ignore-not-found --output 'jsonpath={.spec.template.spec.volumes[*].name}')
+if echo "$former_volumes" | grep -qw tls && ! rendered StatefulSet .spec.template.spec.volumes | grep -qw name:tls; then
+    fail "nothing was applied: the running nodes use certificates; keep them with the component ../certificates, as docs/guides/certificates.md shows"
+fi
+
 # The budget still shows the former size after a `kubectl scale`.
 former_min_available=$(kube get poddisruptionbudget/raftify --ignore-not-found --output 'jsonpath={.spec.minAvailable}')
 former_replicas=$(kube get statefulset/raftify --ignore-not-found --output 'jsonpath={.spec.replicas}')

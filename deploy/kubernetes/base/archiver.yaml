@@ -37,9 +37,7 @@ spec:
             - configMapRef: {name: raftify}
             - secretRef: {name: raftify-s3, optional: true}
           env:
-            - {name: RAFTIFY_TLS_CERT, value: /etc/raftify/tls/cert.pem}
-            - {name: RAFTIFY_TLS_KEY, value: /etc/raftify/tls/key.pem}
-            - {name: RAFTIFY_TLS_CA, value: /etc/raftify/tls/ca.pem}
+            - {name: RAFTIFY_ACCESS_TOKEN_FILE, value: /etc/raftify/credentials/token}
           ports:
             - {name: http, containerPort: 8001}
           readinessProbe:
@@ -52,13 +50,13 @@ spec:
           resources:
             requests: {cpu: 100m, memory: 512Mi}
             limits: {memory: 512Mi}
-          volumeMounts:
+          volumeMounts: # ../certificates replaces the first mount and the first volume
+            - {name: credentials, mountPath: /etc/raftify/credentials, readOnly: true}
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
-            - {name: tls, mountPath: /etc/raftify/tls, readOnly: true}
       volumes:
+        - {name: credentials, secret: {secretName: raftify-archiver-token, defaultMode: 0440}}
         - {name: tmp, emptyDir: {}}
-        - {name: tls, secret: {secretName: raftify-backup, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -26,7 +26,7 @@ metadata:
 spec:
   serviceName: raftify
   replicas: 3
-  podManagementPolicy: Parallel # otherwise the first pod would wait for a majority forever
+  podManagementPolicy: Parallel # otherwise the first pod would wait for the others forever
   # Kubernetes' own rolling update deletes a pod even while another one is down, so ../apply.sh replaces the pods.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
@@ -64,11 +64,8 @@ spec:
             capabilities: {drop: [ALL]}
           envFrom:
             - configMapRef: {name: raftify}
-          # These variables are for raftify_cli in kubectl exec.
           env:
-            - {name: RAFTIFY_TLS_CERT, value: /etc/raftify/tls/cert.pem}
-            - {name: RAFTIFY_TLS_KEY, value: /etc/raftify/tls/key.pem}
-            - {name: RAFTIFY_TLS_CA, value: /etc/raftify/tls/ca.pem}
+            - {name: RAFTIFY_SECRET_FILE, value: /etc/raftify/credentials/secret}
           ports:
             - {name: raft, containerPort: 7001}
             - {name: http, containerPort: 8001}
@@ -82,15 +79,15 @@ spec:
           resources:
             requests: {cpu: 500m, memory: 2Gi}
             limits: {memory: 2Gi}
-          volumeMounts:
+          volumeMounts: # ../certificates replaces the first mount and the first volume
+            - {name: credentials, mountPath: /etc/raftify/credentials, readOnly: true}
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/raftify/config, readOnly: true}
-            - {name: tls, mountPath: /etc/raftify/tls, readOnly: true}
       volumes:
+        - {name: credentials, secret: {secretName: raftify-secret, defaultMode: 0440}}
         - {name: tmp, emptyDir: {}}
         - {name: config, configMap: {name: raftify-file}}
-        - {name: tls, secret: {secretName: raftify-node, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata:
         name: data

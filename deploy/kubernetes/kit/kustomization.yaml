@@ -16,7 +16,7 @@ patches:
     patch: |
       - {op: replace, path: /spec/minAvailable, value: 2}
 generatorOptions:
-  disableNameSuffixHash: true # a new node id or certificate must not restart the healthy pods
+  disableNameSuffixHash: true # a new node id or secret must not restart the healthy pods
 configMapGenerator:
   - name: raftify
     literals:
@@ -25,7 +25,7 @@ configMapGenerator:
       - RAFTIFY_SERVE_PEERS=1=raftify-0.raftify.raftify-kit.svc:7001,2=raftify-1.raftify.raftify-kit.svc:7001,3=raftify-2.raftify.raftify-kit.svc:7001
       - RAFTIFY_ENDPOINTS=raftify-0.raftify.raftify-kit.svc:7001,raftify-1.raftify.raftify-kit.svc:7001,raftify-2.raftify.raftify-kit.svc:7001
 secretGenerator:
-  - name: raftify-node
-    files: [cert.pem=tls/node.pem, key.pem=tls/node-key.pem, tls/ca.pem]
-  - name: raftify-backup
-    files: [cert.pem=tls/backup.pem, key.pem=tls/backup-key.pem, tls/ca.pem]
+  - name: raftify-secret
+    files: [credentials/secret]
+  - name: raftify-archiver-token
+    files: [token=credentials/archiver-token]

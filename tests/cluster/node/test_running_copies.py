@@ -228,7 +228,7 @@ async def test_a_member_keeps_working_through_quick_restarts_moves_and_renames(t
             (first, None, {}),
             (second, {**site.addrs, member: second, other: stale}, {}),
             (third, {other: renamed[other]}, {}),
-            (public, None, {"listen_addr": public.replace("localhost", "0.0.0.0")}),
+            (public, None, {"listen_addr": public.replace("localhost", "0.0.0.0"), "insecure": True}),
         ]
         for addr, peers, settings in starts:
             await site.live[member].close()

@@ -17,6 +17,7 @@ from support.locations import PROGRAMS, ROOT
 from support.plugins.skips import need
 from support.polling import TIMEOUT, eventually
 from support.running.doc_examples import blocks
+from support.running.operator_pages import code_of
 from support.running.processes import Process, run_command
 
 DEPLOY = ROOT / "deploy"
@@ -53,9 +54,10 @@ class Compose:
     def __init__(self, network: Network, directory: Path, **variables: str) -> None:
         need("docker-compose")
         self.network = network
-        self.services = json.loads(output(directory, "docker-compose", "config", "--format=json", **variables))[
-            "services"
-        ]
+        credentials = network.directory / ".env"
+        credentials.write_text(output(DEPLOY, "sh", "credentials.sh"))
+        render = ["docker-compose", f"--env-file={credentials}", "config", "--format=json"]
+        self.services = json.loads(output(directory, *render, **variables))["services"]
         (built,) = [service for service in self.services.values() if "build" in service]
         assert {service["image"] for service in self.services.values()} == {built["image"]}
         assert Path(built["build"]["context"], built["build"]["dockerfile"]) == DEPLOY / "Dockerfile"
@@ -100,15 +102,23 @@ class Kubernetes:
 
     def __init__(self, network: Network, kind: str) -> None:
         self.network, self.kind = network, kind
-        self.overlay = shutil.copytree(DEPLOY, network.directory / "deploy", ignore=shutil.ignore_patterns("tls"))
+        own_files = shutil.ignore_patterns("credentials", "tls")
+        self.overlay = shutil.copytree(DEPLOY, network.directory / "deploy", ignore=own_files)
         self.overlay /= f"kubernetes/{kind}"
         self.pods: dict[str, Container] = {}
         self._specs: dict[str, dict[str, Any]] = {}
         self.nodes: dict[int, Process] = {}
         self.entrypoint = ENTRYPOINT
         self.kubeconfig: Path | None = None
-        output(self.overlay, "sh", "-ec", SCRIPTS["certificates"].replace("raftify-kit", f"raftify-{kind}"))
+        output(self.overlay, "sh", "-ec", SCRIPTS["credentials"])
         self.apply()
+
+    def use_certificates(self) -> None:
+        """Follows the guide to certificates."""
+        script = code_of("certificates for Kubernetes").replace("raftify-kit", f"raftify-{self.kind}")
+        output(self.overlay, "sh", "-ec", script)
+        text = (self.overlay / "kustomization.yaml").read_text()
+        self.apply(text[text.index("secretGenerator:") :], code_of("kustomization with certificates"))
 
     def edit(self, old: str, new: str) -> None:
         file = self.overlay / "kustomization.yaml"
@@ -213,11 +223,11 @@ class Kubernetes:
         self.shell(SCRIPTS[name].replace(*edit).replace("raftify-kit", f"raftify-{self.kind}"), 0, **variables)
 
     def create_app(self) -> Container:
-        """Returns a host with the application's certificate."""
-        files = {"CERT": "app", "KEY": "app-key", "CA": "ca"}
-        variables = {f"RAFTIFY_TLS_{name}": f"/tls/{file}.pem" for name, file in files.items()}
-        variables |= self.objects["ConfigMap", "raftify"]["data"]
-        return Container(self.network, "app", variables, {"/tls": self.overlay / "tls"})
+        """Returns a host with the application's token."""
+        variables = {"RAFTIFY_ACCESS_TOKEN_FILE": "/credentials/app-token"} | self.objects["ConfigMap", "raftify"][
+            "data"
+        ]
+        return Container(self.network, "app", variables, {"/credentials": self.overlay / "credentials"})
 
     @staticmethod
     def start_writer(app: Container) -> Process:

@@ -8,9 +8,8 @@ import sys
 from raftify_ffi import dbapi, kit
 
 variables = os.environ
-files = "&".join(f"tls_{name}={variables[f'RAFTIFY_TLS_{name.upper()}']}" for name in ("cert", "key", "ca"))
 first, second, third = variables["RAFTIFY_ENDPOINTS"].split(",")
-url = f"raftify://{first}?node={second}&node={third}&{files}&timeout=120"
+url = f"raftify://{first}?node={second}&node={third}&timeout=120"
 
 if variables["RAFTIFY_SERVE_SQL"] == "true":
     connection = dbapi.connect(url)

@@ -246,7 +246,8 @@ SCRIPTS = {
 #: What starts a node but is in neither table, and why. A block is named by its page and directive.
 ELSEWHERE = {
     "README.md: part of sum.c": "an excerpt from the C guide",
-    "docs/deploy.md: save node.py": "docs/test_certificates.py",
+    "docs/deploy.md: save node.py": "docs/test_credentials.py",
+    "docs/guides/certificates.md: save node.py with certificates": "docs/test_credentials.py",
     "docs/operations/custom-image.md: save pod.py": "deploy/test_containers.py",
     "docs/integrations/django-three-machines.md: save /etc/systemd/system/raftify.service": (
         "deploy/test_django_three_machines.py"

@@ -8,7 +8,7 @@ from support.running.doc_examples import blocks, blocks_of
 DEPLOY = blocks(ROOT / "docs" / "deploy.md")
 MAINTAIN = blocks(ROOT / "docs" / "maintain.md")
 LIMITS = blocks_of("reference/limits", "tls.md", "disks-and-memory.md", "failover.md")
-RECIPES = blocks_of("guides", "deployment-recipes.md", "scaling.md")
+RECIPES = blocks_of("guides", "certificates.md", "deployment-recipes.md", "scaling.md", "secrets.md")
 
 
 def code_of(directive: str) -> str:

@@ -56,6 +56,7 @@ def test_compose_starts_a_healthy_cluster(sql: str, network: Network) -> None:
     node.output("raftify_cli", "health", "--timeout=60")
     node.output("raftify_cli", *(["sql", "SELECT 1"] if sql else ["set", "config", "colour", "blue"]))
     compose.containers["archiver"].output("raftify_cli", "archive", "verify", "/data/archive")
+    assert "RAFTIFY_SECRET" not in compose.services["archiver"]["environment"]
 
 
 @pytest.mark.deep
@@ -100,6 +101,26 @@ def test_the_manifests_run_an_image_with_another_state_machine(network: Network)
     cluster.wait_for("readinessProbe", 2)
     cluster.pods["raftify-2"].output("raftify_cli", "health", "--timeout=60")
     assert "role" in cluster.create_app().run("raftify_cli", "snapshot", "save", "denied.snapshot").stderr
+
+
+@pytest.mark.deep
+def test_the_manifests_run_with_certificates(network: Network) -> None:
+    need("kubectl", "curl")
+    cluster = Kubernetes(network, "kit")
+    cluster.use_certificates()
+    for number in range(3):
+        cluster.start(number)
+        cluster.publish(number)
+    cluster.wait_for("readinessProbe", 0, 1, 2)
+
+    Container.start(*cluster.create_archiver())
+    cluster.wait_for("readinessProbe", "archiver-0")
+
+    variables = {"RAFTIFY_TLS_CERT": "app.pem", "RAFTIFY_TLS_KEY": "app-key.pem", "RAFTIFY_TLS_CA": "ca.pem"}
+    variables |= cluster.objects["ConfigMap", "raftify"]["data"]
+    app = Container(network, "app", variables, {"/tls": cluster.overlay / "tls"}, workdir="/tls")
+    app.output("raftify_cli", "set", "config", "colour", "blue")
+    assert "role" in app.run("raftify_cli", "snapshot", "save", "denied.snapshot").stderr
 
 
 @pytest.mark.deep

@@ -157,7 +157,7 @@ def test_a_site_is_moved_loses_a_machine_and_is_restored(network: Network) -> No
 
     for machine in machines:
         machine.run(PAGE["create the user"])
-    laptop.run(PAGE["certificates"])
+    laptop.run(PAGE["create the secret"] + PAGE["copy the secret"])
     for machine in machines:
         machine.save("/etc/raftify/env", f"{UNITS}/raftify.service")
         machine.run(PAGE["start the node"])
@@ -179,7 +179,7 @@ def test_a_site_is_moved_loses_a_machine_and_is_restored(network: Network) -> No
     assert bob.buy() == 5
     machines[2] = eve = Machine(network, "eve")
     eve.run(PAGE["create the user"])
-    laptop.run("rm tls/eve.pem tls/eve-key.pem\n" + PAGE["certificates"])
+    laptop.run(PAGE["copy the secret"])
     eve.run(f"echo '{units}' | base64 -d | tar -C / -xf -")
     eve.append("/opt/site/shop/settings.py", PAGE["settings"])
     for machine in machines:
@@ -208,7 +208,7 @@ def test_the_nodes_restart_with_their_data_and_members(network: Network) -> None
     machines = {host: Machine(network, host) for host in HOSTS}
     for machine in machines.values():
         machine.run(PAGE["create the user"])
-    Machine(network, "laptop").run(PAGE["certificates"])
+    Machine(network, "laptop").run(PAGE["create the secret"] + PAGE["copy the secret"])
     for machine in machines.values():
         machine.save("/etc/raftify/env", f"{UNITS}/raftify.service")
 

@@ -13,7 +13,7 @@ import pytest
 from support.infrastructure.namespaces import Container, Network
 from support.locations import PROGRAMS, ROOT
 from support.polling import TIMEOUT, eventually
-from support.running.processes import CLI
+from support.running.processes import CLI, run_command
 
 HOSTS = ("ann", "bob", "eve")
 CUTS = 20
@@ -64,7 +64,11 @@ def test_the_other_hosts_do_not_notice(tmp_path):
         eventually("every writer has placed new orders", all_have_written)
 
     with Network(tmp_path) as network:
-        hosts = {name: Container(network, name, {"DATABASE_URL": f"{url}&local={name}:7001"}, {}) for name in HOSTS}
+        secret = run_command([*CLI, "secret", "new"], tmp_path).stdout.strip()
+        hosts = {
+            name: Container(network, name, {"DATABASE_URL": f"{url}&local={name}:7001", "RAFTIFY_SECRET": secret}, {})
+            for name in HOSTS
+        }
         for name, host in hosts.items():
             network.publish(name, host.address)
         serve = [*CLI, "serve", "--sql", "--on-connect", "raftify_ffi.contrib.django.db:add_functions"]

@@ -84,6 +84,21 @@ def test_an_update_never_takes_a_second_node_down(cluster: ControlPlane) -> None
     assert cluster.items("persistentvolumeclaims").keys() == claims
 
 
+def test_an_update_does_not_take_the_certificates_from_a_running_cluster(tmp_path: Path) -> None:
+    need("raftify_cli", "kubectl", "curl")
+    with Network(tmp_path) as network:
+        cluster = ControlPlane(network, "sql")
+        kustomization = cluster.overlay / "kustomization.yaml"
+        with_secret = kustomization.read_text()
+        cluster.use_certificates()
+        cluster.run_script("start")
+        cluster.run_script("update")
+
+        kustomization.write_text(with_secret)
+        assert "the running nodes use certificates" in cluster.shell("sh ../apply.sh", status=1)
+        assert cluster.stopped == []
+
+
 def test_scaling_keeps_the_majority_despite_mistakes(cluster: ControlPlane) -> None:
     writer = cluster.start_writer(cluster.create_app())
 
