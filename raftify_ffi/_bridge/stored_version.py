@@ -35,7 +35,10 @@ def stored_version(store: Store, directory: str) -> StoredVersion:
     except (OSError, StorageError):
         return StoredVersion()  # the directory is new, or the node reports what is wrong with it
 
-    stored = report["version_hash"]
+    stored = report.get("version_hash")
+    if stored is None:
+        return StoredVersion()  # raftify-py wrote the directory, and the node says how to import it
+
     number = next((version for version, hashes in store.facts.possible_hashes.items() if stored in hashes), None)
     number = next((version for version, start in store.facts.hash_prefixes.items() if stored.startswith(start)), number)
     if int(stored, 16) == 0:
