@@ -24,6 +24,8 @@ def not_ready(status: Status, *, is_closed: bool) -> tuple[int, str]:
         return 503, f"{name} is not running{advice}"
 
     reason = "has no leader" if status.leader_id is None else "has not caught up"
-    if status.error:
+    if status.awaited_voters:
+        reason = "is waiting for " + " and ".join(f"node {voter}" for voter in status.awaited_voters)
+    elif status.error:
         reason += ", and reports an error"
     return 503, f"{name} {reason}; for details, run raftify_cli status"

@@ -108,7 +108,8 @@ async def test_initial_voters_name_a_missing_one_and_start_without_it_once_it_is
         first, _ = await start(stack, tmp_path, peers, 1, 2, log_engine=log_engine)
         await until(lambda: first.status.awaited_voters == (3,))
         assert f"waiting for node 3 at {peers[3]}, because" in await trouble(first, "remove them from peers")
-        assert (await first.readyz(timeout=0.1))[0] == 503
+        code, text = await first.readyz(timeout=0.1)
+        assert code == 503 and text.startswith("node 1 is waiting for node 3;")
 
     present = {1: peers[1], 2: peers[2]}
     for previous in (b"", b"1"):

@@ -57,7 +57,8 @@ async def test_a_cluster_of_one_rejects_writes_until_it_has_added_every_listed_v
             assert rejected.value.committed is False
             assert await first.read(lambda store: store.data, timeout=TIMEOUT) == {"a": "1"}
             assert (first.status.voters, first.status.awaited_voters) == ((1,), (2, 3))
-            assert (await first.readyz(timeout=0.1))[0] == 503
+            code, text = await first.readyz(timeout=0.1)
+            assert code == 503 and text.startswith("node 1 is waiting for node 2 and node 3;")
             await until(lambda: f"It is waiting for node 3 at {peers[3]};" in caplog.text)
 
         # A restart in the middle continues, and a node without peers is found too.
