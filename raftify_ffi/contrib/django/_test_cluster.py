@@ -49,10 +49,9 @@ def location_in_tests(location: str, worker: int) -> str:
     # Aliases share their keys exactly if they do so on the real clusters.
     prefix = hashlib.sha256(repr((sorted(url.addrs), url.prefix, worker)).encode()).hexdigest()[:16]
     with _starting:
-        addr = _temporary_address()
-    options = {"secret_file": secret_file_of(addr)}
+        addr, options = _temporary_node()
     if url.timeout:
-        options["timeout"] = str(url.timeout)
+        options = {**options, "timeout": str(url.timeout)}
     return f"raftify://{addr}/{prefix}?{urlencode(options, safe='/')}"
 
 
@@ -73,7 +72,8 @@ def _site_addresses() -> set[str]:
 
 
 @functools.cache
-def _temporary_address() -> str:
+def _temporary_node() -> tuple[str, dict[str, str]]:
+    """Starts the node, and returns its address and the options that its URL needs."""
     addr = free_address()
     try:
         atexit.register(TemporaryNode(addr).stop)
@@ -82,4 +82,4 @@ def _temporary_address() -> str:
         raise ImproperlyConfigured(
             f"the temporary node for the tests' caches did not start: {error}; {advice}"
         ) from None
-    return addr
+    return addr, {"secret_file": secret_file_of(addr)}

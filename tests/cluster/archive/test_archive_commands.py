@@ -16,7 +16,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftify_ffi import Replicated, WrongDirectory, command, kit
+from raftify_ffi import Raft, Replicated, WrongDirectory, command, kit
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.layout import key_of
 from raftify_ffi.cli._exit import ExitCode
@@ -93,6 +93,20 @@ def test_a_dropped_table_is_found_in_the_log_and_exported(archive, tmp_path):
     assert "before.db exists already" in failure(run(archive, "export", "before.db"), ExitCode.USAGE)
     (tmp_path / "before.db").rename(tmp_path / "new.db-wal")
     assert "new.db-wal exists already" in failure(run(archive, "export", "new.db"), ExitCode.USAGE)
+
+
+def test_an_export_uses_a_throwaway_secret_whatever_the_variables_say(archive, monkeypatch):
+    securities, snapshot = [], Raft.snapshot
+
+    def observed(raft, **arguments):
+        securities.append(raft.status.security)
+        return snapshot(raft, **arguments)
+
+    monkeypatch.setattr(Raft, "snapshot", observed)
+    monkeypatch.setenv("RAFTIFY_SECRET_FILE", "missing")
+    monkeypatch.setenv("RAFTIFY_INSECURE", "1")
+    answer(run(archive, "export", "new.db"))
+    assert securities == ["secret"]
 
 
 async def test_a_restore_to_a_time_replaces_the_leftover_database(archive, recorded, tmp_path):

@@ -139,6 +139,11 @@ def test_a_wrong_location_is_improperly_configured(location):
         RaftifyCache(location, {})
 
 
+def test_a_token_in_the_options_is_not_silently_ignored():
+    with pytest.raises(ImproperlyConfigured, match="cannot have 'TOKEN'; set the variable RAFTIFY_ACCESS_TOKEN"):
+        RaftifyCache("raftify://127.0.0.1:1", {"OPTIONS": {"TOKEN": "x"}})
+
+
 async def test_a_location_where_nothing_answers_is_logged_and_calls_raise_connection_error(caplog):
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
@@ -275,7 +280,7 @@ def test_in_tests_only_the_sites_own_clusters_are_replaced(kit_node, url, sessio
 
     real, early = f"127.0.0.1:{free_ports(1)[0]}", RaftifyCache(url, {})
     early.set("a", "real")
-    monkeypatch.setattr(_test_cluster, "_temporary_address", lambda: kit_node[1].addr)
+    monkeypatch.setattr(_test_cluster, "_temporary_node", lambda: (kit_node[1].addr, {}))
     monkeypatch.setattr(settings, "CACHES", {"default": {"LOCATION": f"raftify://{real}"}})
     setup_test_environment()
     try:

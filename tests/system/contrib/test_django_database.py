@@ -13,6 +13,7 @@ import pytest
 from raftify_ffi import dbapi, kit
 from raftify_ffi.contrib.django.db import _checks, _migration_lock
 from support.harness import ProcessCluster, serve
+from support.infrastructure.secrets import new_secret, token_of
 from support.locations import PROGRAMS
 from support.polling import TIMEOUT, eventually
 from support.running.processes import Process, free_ports, run_command
@@ -240,8 +241,9 @@ def test_keepdb_keeps_a_backup_until_a_run_without_it(addr, manage, tmp_path):
 
 
 @pytest.mark.deep
-def test_tests_need_no_cluster_for_their_caches(manage):
-    output = manage("test", CASES[-1], CACHE_URL=f"raftify://{addresses(1)[0]}?timeout={TIMEOUT}")
+def test_tests_need_no_cluster_for_their_caches_and_ignore_its_token(manage):
+    url = f"raftify://{addresses(1)[0]}?timeout={TIMEOUT}"
+    output = manage("test", CASES[-1], CACHE_URL=url, RAFTIFY_ACCESS_TOKEN=token_of(new_secret(), "read-only"))
     assert "Ran 2 tests" in output
     assert "No cluster answers" not in output
 

@@ -177,6 +177,8 @@ def test_a_cluster_without_the_kit_is_a_configuration_error(tmp_path, monkeypatc
 def test_a_wrong_url_is_a_configuration_error(scheme):
     with pytest.raises(ConfigurationError, match="not the address of one node"):
         storage_from_string(f"{scheme}://127.0.0.1")
+    with pytest.raises(ConfigurationError, match="add token_file=… to the URL"):
+        storage_from_string(f"{scheme}://127.0.0.1:1", token_file="token")
 
 
 @each_strategy

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import multiprocessing
 from pathlib import Path
 
 import pytest
 
+from raftify_ffi import kit
 from support.harness import ProcessCluster, serve
 from support.infrastructure.secrets import new_secret, save, token_of
 from support.node.secret_changes import add_secret, counting, is_rejected, restart_each
@@ -50,3 +52,20 @@ def test_files_rotate_the_secret_under_load_without_a_restart(tmp_path: Path, mo
             wait_for_write()
         cluster.wait_settled()
     assert not any("raftify-secret-" in node.process.text() for node in cluster.nodes)
+
+
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_a_forked_child_keeps_the_token_of_a_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    secret = new_secret()
+    token = token_of(secret)
+    monkeypatch.setenv("RAFTIFY_ACCESS_TOKEN", token_of(secret, "read-only"))
+    with (
+        ProcessCluster(tmp_path, serve(secret=secret), nodes=1) as cluster,
+        kit.connect_blocking(cluster.url(), token=token) as shared,
+    ):
+        counter = shared.counter("visits")
+        counter.add(1)
+        child = multiprocessing.get_context("fork").Process(target=counter.add, args=(1,))
+        child.start()
+        child.join()
+        assert (child.exitcode, counter.get()) == (0, 2)
