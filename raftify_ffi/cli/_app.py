@@ -178,6 +178,8 @@ def execute(args: Sequence[str]) -> int:
         click.echo(error.context.get_help(), err=True)
         return ExitCode.USAGE if error.reason is None else _fail(error.reason, ExitCode.USAGE)
     except click.UsageError as error:
+        if isinstance(error, click.NoSuchOption) and (variable := _VARIABLE_BY_OPTION.get(error.option_name)):
+            return _fail(f"No such option: {error.option_name}; set the variable {variable} instead", ExitCode.USAGE)
         where = error.ctx.command_path if error.ctx else PROGRAM
         return _fail(f"{error.format_message().rstrip('.')}{_usage_hint(error)} (see: {where} --help)", ExitCode.USAGE)
     except click.ClickException as error:
@@ -213,8 +215,6 @@ def _usage_hint(error: click.UsageError) -> str:
         return f"; put it before the command: {PROGRAM} {error.option_name} FILE {command} …"
     if isinstance(error, click.NoSuchOption) and error.option_name == "--tls-require-role":
         return f"; put it before the command: {PROGRAM} {error.option_name} {command} …"
-    if isinstance(error, click.NoSuchOption) and error.option_name in _VARIABLE_BY_OPTION:
-        return f"; set the variable {_VARIABLE_BY_OPTION[error.option_name]} instead"
     if isinstance(error, click.MissingParameter):
         return _endpoints.hint(context.find_root().obj, error)
     if isinstance(context.command, click.Group):

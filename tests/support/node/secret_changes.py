@@ -36,7 +36,7 @@ def counting(cluster: ProcessCluster, **credentials: Any) -> Iterator[Callable[[
 
     with kit.connect_blocking(cluster.url(), **credentials) as shared, ThreadPoolExecutor(1) as pool:
         counter = shared.counter("writes")
-        first = counter.get() + 1
+        first = counter.value() + 1
         writer = pool.submit(count)
         try:
             wait_for_write()
@@ -45,7 +45,7 @@ def counting(cluster: ProcessCluster, **credentials: Any) -> Iterator[Callable[[
         finally:
             is_done.set()
         writer.result()
-        assert counts == list(range(first, counter.get() + 1))
+        assert counts == list(range(first, counter.value() + 1))
 
 
 def restart_each(cluster: ProcessCluster, wait_for_write: Callable[[], None], **variables: str) -> None:

@@ -68,4 +68,4 @@ def test_a_forked_child_keeps_the_token_of_a_client(tmp_path: Path, monkeypatch:
         child = multiprocessing.get_context("fork").Process(target=counter.add, args=(1,))
         child.start()
         child.join()
-        assert (child.exitcode, counter.get()) == (0, 2)
+        assert (child.exitcode, counter.value()) == (0, 2)

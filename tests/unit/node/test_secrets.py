@@ -53,7 +53,7 @@ async def role_of(addr: str, **credentials: Any) -> str:
     """Returns the role whose rights a client with these arguments has."""
     async with kit.connect(addr, **credentials) as shared, RaftServiceClient.connect(addr, **credentials) as client:
         counter = shared.within(TIMEOUT).counter("visits")
-        await counter.get()
+        await counter.value()
         try:
             await counter.add(1)
         except PermissionDenied:
@@ -253,7 +253,6 @@ MISTAKES: dict[str, Callable[[str], object]] = {
     "misspelt": lambda text: Config(secert=text),
     "token of a node": lambda text: Config(token=text),
     "bytes": lambda text: Config(secret=text.encode()),
-    "damaged": lambda text: Config(secret=text[:-1]),
     "tls": lambda text: Config(tls=text),
     "key": lambda text: TlsConfig("a", text, "c"),
     "peer": lambda text: Config(initial_peers={1: f"{text}:7001"}),
@@ -298,7 +297,6 @@ def test_a_misplaced_credential_is_rejected_and_not_shown(
 @pytest.mark.parametrize(
     ("call", "message"),
     [
-        (lambda: Config(secret="correct horse"), "raftify_cli secret new"),
         (lambda: Config(secret=""), "secret: the value is empty"),
         (lambda: Config(secret=new_secret(), secret_file="secret"), "remove one of them"),
         (lambda: Config(secret=new_secret(), tls=TlsConfig("a", "b", "c")), "cannot be combined"),
@@ -313,6 +311,15 @@ def test_a_misplaced_credential_is_rejected_and_not_shown(
 def test_an_unusable_setting_is_rejected_with_advice(call: Callable[[], object], message: str) -> None:
     with pytest.raises(InvalidConfig, match=message):
         call()
+
+
+async def test_a_node_starts_only_with_a_whole_generated_secret(tmp_path: Path, secret: str) -> None:
+    cases = {"correct horse": "not a generated secret", secret[:-1]: "damaged", token_of(secret): "is a token"}
+    for text, reason in cases.items():
+        with pytest.raises(InvalidConfig, match=reason) as raised:
+            async with one_node(tmp_path, KeyValue(), secret=text):
+                pass
+        assert text[-13:] not in f"{raised.value} {vars(raised.value)}"
 
 
 def test_a_file_may_be_named_after_its_contents() -> None:
