@@ -31,9 +31,11 @@ async def test_a_node_joins_with_the_secret_whatever_token_its_application_has(
             await Raft.join_cluster(addr, KeyValue(), stranger, seeds=[first.addr], timeout=TIMEOUT)
 
         joined = await Raft.join_cluster(addr, KeyValue(), config, seeds=[first.addr], timeout=TIMEOUT, replace=3)
-        async with joined:
+        try:
             await joined.propose(b"a=1", timeout=TIMEOUT)
             assert joined.status.voters == (1, 2, joined.node_id)
+        finally:
+            await joined.close()
 
 
 async def test_a_test_cluster_and_its_clients_work_beside_the_credentials_of_a_real_one(

@@ -114,14 +114,14 @@ def test_host_port_and_options_describe_a_url(database, url):
         ({"HOST": "ann"}, r"\['PORT'] is ''; set it to the port of the node 'ann'"),
         ({"HOST": "ann", "PORT": "1?level=stale"}, r"\['PORT'] is '1\?level=stale'"),
         ({"HOST": "ann", "PORT": 70000}, r"\['default'] is invalid: 'ann:70000' is not the address"),
-        ({"HOST": "raftify://me:secret@ann:1"}, r"\['HOST'] is invalid; list each node"),
+        ({"HOST": "raftify://me:hunter2@ann:1"}, r"\['HOST'] is invalid; list each node"),
         ({"HOST": "ann:1", "NAME": "staging"}, r"\['NAME'] is 'staging', but a cluster has only one database"),
         ({"HOST": "ann:1", "OPTIONS": {"tls_ca": "a"}}, r"tls_cert is missing"),
         ({"HOST": "ann:1", "OPTIONS": {"level": ["stale", "stale"]}}, r"level is repeated"),
         ({"HOST": "ann:1", "OPTIONS": {"sslmode": "require"}}, r"\['sslmode'] requires TLS; authenticate with"),
         ({"NAME": "raftify://ann:1", "HOST": "bob"}, r"\['HOST'] cannot be combined with a URL in NAME"),
         ({"NAME": "raftify://ann:1", "OPTIONS": {"node": "bob:1"}}, r"\['node'] cannot be combined with a URL"),
-        ({"NAME": "raftify://ann:1", "PASSWORD": "secret"}, r"\['PASSWORD'] is not used .* tls_cert"),
+        ({"NAME": "raftify://ann:1", "PASSWORD": "hunter2"}, r"\['PASSWORD'] is not used .* tls_cert"),
         ({"NAME": "raftify://ann:1", "OPTIONS": {"pool": True}}, r"\['OPTIONS']\['pool'] is unknown; use init_command"),
         ({"NAME": "raftify://ann:1", "OPTIONS": {"timeout": "x"}}, r"\['OPTIONS'] is invalid: timeout='x'"),
         ({"NAME": "raftify://ann:1", "OPTIONS": {"transaction_mode": "x"}}, r"\['transaction_mode'] is improperly"),
@@ -130,7 +130,7 @@ def test_host_port_and_options_describe_a_url(database, url):
 def test_a_wrong_setting_is_named(database, message):
     with pytest.raises(ImproperlyConfigured, match=message) as raised:
         wrapper(**database).get_connection_params()
-    assert "secret" not in str(raised.value)
+    assert "hunter2" not in str(raised.value)
 
 
 def test_aliases_share_a_test_database_only_if_they_share_a_cluster():
