@@ -15,6 +15,8 @@ pytestmark = pytest.mark.smoke
 
 RELEASES = ["5ebaf16", "f1f01b3", "57dec56", "9f031a1", "8c29328", "52cb4bf", "4cbfbb0", "af2421d", "afa13a8"]
 BEFORE_0_5_0 = ["6caa62d", *RELEASES[:4]]
+#: The releases in which `changed_code` defaulted to "report". A pickled `Config` keeps its settings.
+REPORTING_CHANGED_CODE = ["52cb4bf", "4cbfbb0", "af2421d", "afa13a8"]
 RECORDED = DATA / "pickles-5ebaf16.txt"
 PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
 
@@ -45,6 +47,8 @@ def test_every_public_value_equals_the_one_that_is_built_today(commit):
             expected = repr(built)
             if commit in BEFORE_0_5_0:
                 expected = expected.replace("trailing_entries=1000000000", "trailing_entries=10000")  # their default
+            if commit in REPORTING_CHANGED_CODE:
+                expected = expected.replace("changed_code='refuse'", "changed_code='report'")
             assert repr(loaded) == expected or " object at " in repr(built), name
             assert [one for one in dir(built) if hasattr(built, one) and not hasattr(loaded, one)] == [], name
 
