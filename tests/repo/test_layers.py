@@ -222,7 +222,7 @@ def test_only_the_driver_and_its_parts_know_the_kind_of_a_store():
         if not file.is_relative_to(PACKAGE / "_node/classes") and (found := list(questions_about_the_kind(file)))
     }
     assert questions.pop("_node/driver.py")
-    assert questions.pop("_node/services.py")
+    assert questions.pop("_node/byte_services.py")
     assert questions == {}, "add a method to StoreServices or NodeCaller, and override it in raftify_ffi/_node/classes"
 
 
