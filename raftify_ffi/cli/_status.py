@@ -340,12 +340,15 @@ class View:
         majority = len(voters) // 2 + 1
         counted = f"{len(up)}/{len(voters)} voters up"
         missing = list(self.failures().values())
-        errors = [reason for reason in self.reasons() if reason not in missing]
+        # An outvoted node's error follows from a difference, so it comes after that.
+        holds = [f"node {status.node_id}: {status.error}" for status in self.statuses if status.outvoted]
+        errors = [reason for reason in self.reasons() if reason not in missing and reason not in holds]
         refused = list(self.refused().values())[:1]
         diverged = (
             *_differences.failed_repairs(self.statuses),
             *_differences.known(newest),
             *_differences.replaced(self.statuses),
+            *holds,
         )
         # A node that is rejected for its store only reports that it is waiting to be added.
         mismatch = [reason for reason in refused if STORE_MISMATCH_ADVICE in reason]

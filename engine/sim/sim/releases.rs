@@ -4,7 +4,6 @@
 use raftify_core::Actions;
 use raftify_core::types::machine::MachineRequest;
 
-use super::units::SECOND;
 use super::world::World;
 
 /// Releases from this id on are harmful.
@@ -24,15 +23,6 @@ impl World {
     /// The running nodes that only a repair lets serve again.
     pub fn outvoted(&self) -> Vec<u64> {
         self.alive().into_iter().filter(|id| self.withholds_state(*id) && !self.is_invalid(*id)).collect()
-    }
-
-    /// Repairs from the leader if a member is outvoted, as an operator would.
-    pub fn repair_outvoted(&mut self, members: &[u64]) {
-        let is_needed = self.outvoted().iter().any(|id| members.contains(id));
-        if let Some(leader) = self.leader().filter(|_| is_needed) {
-            self.ask_repair(leader, leader);
-            self.run_for(2 * SECOND);
-        }
     }
 
     /// Checks the actions of a node that withheld its state throughout its turn.

@@ -37,6 +37,15 @@ impl World {
         panic!("VIOLATION: liveness: a repair does not finish (S26){}", self.describe());
     }
 
+    /// Repairs from the leader if a member is outvoted, as an operator would.
+    fn repair_outvoted(&mut self, members: &[u64]) {
+        let is_needed = self.outvoted().iter().any(|id| members.contains(id));
+        if let Some(leader) = self.leader().filter(|_| is_needed) {
+            self.ask_repair(leader, leader);
+            self.run_for(2 * SECOND);
+        }
+    }
+
     /// Checks that the alarm ends up telling the truth on every member, and that the checks then stop.
     pub fn check_verdict(&mut self, limit: u64) {
         let truthful = |world: &mut World| {

@@ -21,6 +21,14 @@ def test_a_difference_is_unhealthy_and_its_key_stays_text() -> None:
     assert "raftify_cli repair n:1 --from NODE" in explained(diverged).plain
 
 
+def test_an_outvoted_node_is_unhealthy_after_the_alarm_has_cleared() -> None:
+    outvoted = {"label": "total", "index": 7, "majority": [1, 2]}
+    held = status_of(3, outvoted=outvoted, error="its state is outvoted")
+    healthy, reason = View({"n:1": status_of(1), "n:2": status_of(2), "n:3": held}).judge()
+    assert not healthy
+    assert reason.endswith("node 3: its state is outvoted")
+
+
 def test_a_replaced_state_is_unhealthy_after_the_alarm_has_cleared() -> None:
     state = {"index": 7, "source": 3, "backup": "logs/\x1b[2J.snapshot"}
     replaced = view(verification={"waiting_for": [], "differences": [], "replaced_states": [state]})
