@@ -126,6 +126,6 @@ def test_a_message_has_the_same_fields_in_both(name: str) -> None:
 def test_no_field_in_the_code_is_passed_over() -> None:
     for path in sources():
         text = path.read_text().split("#[cfg(test)]\nmod tests {")[0]
-        written = len(re.findall(r"^\s*#\[prost\((?!\s*oneof)", text, re.MULTILINE))
+        written = len(re.findall(r"^\s*#\[prost\((?!\s*oneof|skip_debug)", text, re.MULTILINE))
         read = [fields for fields in rust_messages(text).values() if any(kind for _, kind, _ in fields.values())]
         assert sum(map(len, read)) == written, path
