@@ -32,7 +32,7 @@ class ByteStore(Store, Digests, Quota):
     """Calls the methods of the application's store, which are looked up once."""
 
     def __init__(self, store: object) -> None:
-        self.original = store
+        self.application_object = self.original = store
         #: Called before commands or a snapshot change the object.
         self.on_change: Callable[[], None] = lambda: None
         self._apply, self._snapshot, self._restore = (_method(store, one) for one in ("apply", "snapshot", "restore"))

@@ -205,7 +205,7 @@ class Store(ABC):
     #: What the store is (`store_kind.py`). It must match the node's directory and the other members.
     kind: str = BYTE_STORE
     #: The application's object, which only one running node may use.
-    original: object = None
+    application_object: object = None
     facts = StoreFacts()
     #: The last of the supported versions, if it needs the same bytes on every node (S35, switch). Otherwise 0.
     switch_version = 0

@@ -71,7 +71,7 @@ class Lifecycle:
     async def _before_open(self, directory: Path) -> None:
         await self._close_predecessor(directory)
 
-        original = self.host.services.store_object
+        original = self.host.store.application_object
         with _claiming_store:
             for other in _nodes_with(original):
                 if other._has_store and other is not self:
@@ -142,7 +142,7 @@ def _nodes_with(original: object) -> list[Lifecycle]:
     if original is None:
         return []
     running = (one for one in nodes_and_clients() if isinstance(one, Lifecycle) and not one.node.ended.is_set())
-    return [one for one in running if one.host.services.store_object is original]
+    return [one for one in running if one.host.store.application_object is original]
 
 
 def _shared_store_error(original: object, other: Lifecycle) -> InvalidConfig:

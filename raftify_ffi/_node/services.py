@@ -45,11 +45,6 @@ class StoreServices:
         #: The applier calls this when it has made progress. It is final after `attach`.
         self.on_progress: Callable[[], None] = access.node.progress.set
 
-    @property
-    def store_object(self) -> object:
-        """The application's object, which only one running node may use."""
-        return self.store.original
-
     # ---- starting ----------------------------------------------------------------------------------------------------
 
     async def open(self, directory: Path, check_free: Callable[[Path], None]) -> dict[str, object]:

@@ -194,7 +194,7 @@ class SqliteStore:
         path = resolved(self._path.parent) / self._path.name
         settings = StoreSettings(path, self._limits, set_up, self._sqlite, self._versions, self._skip_schema_check)
         store = SqlNodeStore(settings, self.query, self._set_node)
-        store.original = self
+        store.application_object = self
         return store
 
     def _set_node(self, node: SqlNodeStore | None) -> None:

@@ -103,7 +103,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._warned: set[str] = set()
 
         #: The object passed to the node. It holds the state of the newest version.
-        self.original = self._own = state
+        self.application_object = self._own = state
         self.state = state
         #: Whether this node has received the cluster's state.
         self.has_begun = False
@@ -213,7 +213,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.limits.release_state()
         self.size.release_state()
         self.bootstrap = Bootstrap()  # a rejection names the state
-        del self.state, self._own, self.original
+        del self.state, self._own, self.application_object
 
     def state_size(self) -> int:
         return self.size.estimate()
