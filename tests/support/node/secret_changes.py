@@ -18,7 +18,7 @@ from support.running.child_environment import environment
 
 
 @contextmanager
-def counting(cluster: ProcessCluster, **credentials: Any) -> Iterator[Callable[[], None]]:
+def counting(cluster: ProcessCluster, name: str = "writes", **credentials: Any) -> Iterator[Callable[[], None]]:
     """Increments a counter meanwhile, and checks that no call fails, is lost or counts twice.
 
     Yields a function that waits for the next increment.
@@ -35,7 +35,7 @@ def counting(cluster: ProcessCluster, **credentials: Any) -> Iterator[Callable[[
         eventually("a write", lambda: len(counts) > before or (writer.done() and writer.result()))
 
     with kit.connect_blocking(cluster.url(), **credentials) as shared, ThreadPoolExecutor(1) as pool:
-        counter = shared.counter("writes")
+        counter = shared.counter(name)
         first = counter.value() + 1
         writer = pool.submit(count)
         try:
@@ -69,7 +69,7 @@ def add_secret(cluster: ProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None
     token = token_of(secret)
 
     with counting(cluster, token=token, insecure=True) as wait_for_write:
-        with counting(cluster):
+        with counting(cluster, "plaintext writes"):
             restart_each(cluster, wait_for_write, RAFTIFY_SECRET=secret, RAFTIFY_INSECURE="1")
         assert {node.status().security for node in cluster.nodes} == {"secret_or_plaintext"}
 

@@ -65,10 +65,10 @@ async def test_commands_take_a_token_from_a_variable_or_a_url(tmp_path: Path) ->
         health = answer(raftify_cli(tmp_path, "health", addr, environment=environment))
         assert health["healthy"] and "warning" not in health["reason"]
 
-        rejected = raftify_cli(tmp_path, "set", addr, "a", "1", environment=environment)
+        rejected = raftify_cli(tmp_path, "set", addr, "flags", "a", "1", environment=environment)
         assert "has the role read-only" in failure(rejected, ExitCode.REJECTED)
         url = f"raftify://{addr}?token_file=writer"
-        assert raftify_cli(tmp_path, "set", url, "a", "1", environment=environment).returncode == 0
+        assert raftify_cli(tmp_path, "set", url, "flags", "a", "1", environment=environment).returncode == 0
 
     async with one_node(tmp_path, kit.SharedState(), secret=secret) as raft:
         await asyncio.to_thread(check, raft.addr)

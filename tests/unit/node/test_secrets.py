@@ -7,7 +7,7 @@ import copy
 import os
 import pickle
 import traceback
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import (
+    BlockingRaft,
     Config,
     InvalidConfig,
     PermissionDenied,
@@ -28,7 +29,7 @@ from raftify_ffi import (
     dbapi,
     kit,
 )
-from support.harness import free_addrs, one_node
+from support.harness import free_addrs, one_node, quick_config
 from support.infrastructure.secrets import new_secret, save, token_of
 from support.polling import TIMEOUT, until
 from support.running.cli_runner import answer, raftify_cli
@@ -44,8 +45,9 @@ def secret() -> str:
 
 
 @pytest.fixture
-async def node(tmp_path: Path, secret: str) -> AsyncIterator[Raft[Any]]:
-    async with one_node(tmp_path, kit.SharedState(), secret=secret) as raft:
+def node(tmp_path: Path, secret: str) -> Iterator[BlockingRaft[Any]]:
+    config = quick_config(tmp_path, secret=secret)
+    with Raft.build_blocking(1, free_addrs(1)[0], kit.SharedState(), config) as raft:
         yield raft
 
 
@@ -69,12 +71,13 @@ async def role_of(addr: str, **credentials: Any) -> str:
 
 
 @pytest.mark.parametrize("role", ["read-only", "client", "admin"])
-async def test_a_token_grants_its_role(node: Raft[Any], secret: str, role: str) -> None:
+async def test_a_token_grants_its_role(node: BlockingRaft[Any], secret: str, role: str) -> None:
     assert await role_of(node.addr, token=token_of(secret, role)) == role
-    assert (node.status.security, node.status.certificate_expires) == ("secret", None)
+    status = await asyncio.to_thread(lambda: node.status)
+    assert (status.security, status.certificate_expires) == ("secret", None)
 
 
-async def test_a_caller_without_a_token_of_this_cluster_gets_nothing(node: Raft[Any]) -> None:
+async def test_a_caller_without_a_token_of_this_cluster_gets_nothing(node: BlockingRaft[Any]) -> None:
     other = new_secret()
     callers = [{}, {"insecure": True}, {"secret": other}, {"token": token_of(other, "admin")}]
     for credentials in [*callers, {"secret": other, "insecure": True}]:
@@ -85,7 +88,7 @@ async def test_a_caller_without_a_token_of_this_cluster_gets_nothing(node: Raft[
 
 
 async def test_settings_come_before_variables_and_tokens_before_secrets(
-    node: Raft[Any], secret: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: BlockingRaft[Any], secret: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reader, writer = token_of(secret, "read-only"), token_of(secret, "client")
     monkeypatch.setenv("RAFTIFY_SECRET", secret)
@@ -212,7 +215,7 @@ def test_pickling_a_credential_raises_with_advice(secret: str) -> None:
 
 
 async def test_a_client_with_a_file_or_a_variable_is_pickled_without_the_token(
-    node: Raft[Any], secret: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: BlockingRaft[Any], secret: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RAFTIFY_ACCESS_TOKEN", token_of(secret))
     monkeypatch.chdir(tmp_path)
@@ -313,13 +316,13 @@ def test_an_unusable_setting_is_rejected_with_advice(call: Callable[[], object],
         call()
 
 
-async def test_a_node_starts_only_with_a_whole_generated_secret(tmp_path: Path, secret: str) -> None:
-    cases = {"correct horse": "not a generated secret", secret[:-1]: "damaged", token_of(secret): "is a token"}
-    for text, reason in cases.items():
-        with pytest.raises(InvalidConfig, match=reason) as raised:
-            async with one_node(tmp_path, KeyValue(), secret=text):
-                pass
-        assert text[-13:] not in f"{raised.value} {vars(raised.value)}"
+@pytest.mark.parametrize("reason", ["not a generated secret", "damaged", "is a token"])
+async def test_a_node_starts_only_with_a_whole_generated_secret(tmp_path: Path, secret: str, reason: str) -> None:
+    text = {"not a generated secret": "correct horse", "damaged": secret[:-1], "is a token": token_of(secret)}[reason]
+    with pytest.raises(InvalidConfig, match=reason) as raised:
+        async with one_node(tmp_path, KeyValue(), secret=text):
+            pass
+    assert text[-13:] not in f"{raised.value} {vars(raised.value)}"
 
 
 def test_a_file_may_be_named_after_its_contents() -> None:
