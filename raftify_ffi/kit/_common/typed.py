@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 import reprlib
-from collections.abc import Hashable, Iterable
+from collections.abc import Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -19,7 +19,6 @@ import msgspec.inspect
 from ..._errors import InvalidArgument, Refused
 from ..._replicated.api.classes import field_names, identical, loss
 from .errors import WrongType
-from .origins import Origin, Origins
 from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_unknown_fields
 from .values import value_of, written
 
@@ -46,8 +45,7 @@ _CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionErro
 
 
 class ValueCodec(Generic[V]):
-    """Encodes and decodes values without a declared type. `where` names the value in errors, and `place`
-    identifies its dict and key."""
+    """Encodes and decodes values without a declared type. `where` names the value in errors."""
 
     #: Whether a stored value can have fields that the type does not declare.
     has_records = False
@@ -56,16 +54,15 @@ class ValueCodec(Generic[V]):
         """Raises `InvalidArgument` unless every integer is a valid value. The cluster does not know the type, so it
         cannot check a value that it computes."""
 
-    def encode(self, where: str, value: V, place: Hashable = None) -> bytes:
-        """Raises `InvalidArgument` for a value that would not be read back as it is. A value that was read from
-        another place keeps its unknown fields, as in `merge`."""
+    def encode(self, where: str, value: V) -> bytes:
+        """Raises `InvalidArgument` for a value that would not be read back as it is."""
         return written(where, value)
 
     def merge(self, where: str, stored: bytes, data: bytes) -> bytes:
         """Returns `data` with the fields of `stored` that the type does not declare, or raises `Refused`."""
         return data
 
-    def decode(self, where: str, data: bytes, place: Hashable = None) -> V:
+    def decode(self, where: str, data: bytes) -> V:
         """Raises `WrongType` if the stored value does not have the declared type."""
         return value_of(data)  # type: ignore[no-any-return]
 
@@ -76,7 +73,6 @@ class _TypedCodec(ValueCodec[V]):
         self._annotation = annotation
         self._name = _name_of(annotation)
         self._type = msgspec.inspect.type_info(annotation)
-        self._origins = Origins()
         self.has_records = has_records(self._type)
 
     def check_integers(self, where: str) -> None:
@@ -89,11 +85,11 @@ class _TypedCodec(ValueCodec[V]):
                 f"{where}: not every integer is a valid {self._name}; use a transaction, or a dict of type int"
             ) from None
 
-    def encode(self, where: str, value: V, place: Hashable = None) -> bytes:
+    def encode(self, where: str, value: V) -> bytes:
         try:
             plain = msgspec.to_builtins(value, builtin_types=_BINARY_TYPES, str_keys=True)
             data = written(where, bytes(plain) if type(plain) is bytearray else plain)
-            decoded = self._convert(value_of(data))
+            decoded = self._convert(data)
             if not identical(value, decoded):
                 _check_classes(value, decoded)
                 if lost := loss(value, decoded):
@@ -102,11 +98,7 @@ class _TypedCodec(ValueCodec[V]):
             raise
         except _CONVERSION_ERRORS as error:
             raise InvalidArgument(f"{where}: {reprlib.repr(value)} is not a valid {self._name}: {error}") from None
-
-        origin = self._origins.of(value)
-        if origin is None or (place is not None and place == origin.place):
-            return data
-        return self.merge(where, origin.data, data)
+        return data
 
     def merge(self, where: str, stored: bytes, data: bytes) -> bytes:
         plain = value_of(stored)
@@ -116,28 +108,23 @@ class _TypedCodec(ValueCodec[V]):
             return msgspec.msgpack.encode(with_unknown_fields(self._type, plain, value_of(data)))
         except FieldWouldBeLost as error:
             raise Refused(
-                f"{where}: this write could lose {error}; add that field to the type, or remove it from the stored "
-                "value with a handle that has no type",
+                f"{where}: this write could lose {error}; add that field to the type, or drop it by deleting the "
+                "key and setting it again in one transaction",
                 code="unknown_field",
                 committed=False,
             ) from None
 
-    def decode(self, where: str, data: bytes, place: Hashable = None) -> V:
-        plain = value_of(data)
+    def decode(self, where: str, data: bytes) -> V:
         try:
-            value = self._convert(plain)
+            return self._convert(data)
         except _CONVERSION_ERRORS as error:
             raise WrongType(
                 f"{where}: the stored value is not a valid {self._name}: {error}; read it with a handle that has no "
                 "type, then correct or delete it"
             ) from None
 
-        if self.has_records and has_unknown_fields(self._type, plain):
-            self._origins.add(Origin(value, data, place))
-        return value
-
-    def _convert(self, plain: Any) -> V:
-        value: V = msgspec.convert(plain, self._annotation, builtin_types=_BINARY_TYPES, str_keys=True)
+    def _convert(self, data: bytes) -> V:
+        value: V = msgspec.convert(value_of(data), self._annotation, builtin_types=_BINARY_TYPES, str_keys=True)
         return value
 
 

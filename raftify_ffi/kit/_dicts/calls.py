@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Awaitable, Coroutine
-from itertools import repeat
+from contextlib import AsyncExitStack
 from typing import Any, Final, Generic, NamedTuple
+from weakref import WeakValueDictionary
 
 from ..._calls.batcher import RETRY_ALONE, ByName
-from ..._errors import Refused
-from ..._ffi.timeouts import Timeout
+from ..._errors import RaftTimeout, Refused
+from ..._ffi.timeouts import Timeout, remaining
 from ..._replicated.api.classes import MAX_COMMAND_ITEMS
+from ..._util.backoff import FULL_JITTER, jittered
 from .._common.errors import WrongType
 from .._common.part import PartProxy
 from .._common.typed import V, ValueCodec
@@ -23,9 +27,11 @@ from .state import REJECTED, Dicts
 _MAX_KEYS_PER_QUERY: Final = 1000
 #: How often a delete in library format 1 tries to learn whether a contended key existed.
 _DELETE_ATTEMPTS: Final = 5
-#: How often a record is merged into the stored one with compare-and-swap. After that the last writer wins, because a
-#: write without `if_version` must not fail or starve on a contended key.
+#: How often a write of records tries compare-and-swap if it has no unknown fields to keep. It is then sent
+#: unconditionally, so that it cannot starve on a contended key.
 _SWAP_ATTEMPTS: Final = 3
+#: The maximum backoff after a conflict, in seconds per previous attempt.
+_BACKOFF_STEP_S: Final = 0.01
 
 
 class Write(NamedTuple):
@@ -54,6 +60,9 @@ class DictCalls:
         self._reads = ByName(self.find, None)
         self._writes = ByName(self._write, part.caller.abandoned)
         self._swaps = ByName(self._swap, part.caller.abandoned, beside=self._writes)
+        self._turns: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str, str], asyncio.Lock] = (
+            WeakValueDictionary()
+        )
 
     def read(self, at: At, key: str) -> Awaitable[Item | None]:
         return self._reads.of(at).ask(key)
@@ -67,6 +76,10 @@ class DictCalls:
         """Returns the new version of the keys, or raises `Refused` if one has changed."""
         size = sum(map(len, filter(None, swap.write.values.values())))
         return self._swaps.of(at).ask(swap, size, swap.versions.keys())
+
+    def turn(self, name: str, key: str) -> asyncio.Lock:
+        """Returns a lock with which the swaps of a contended key take turns, instead of conflicting with each other."""
+        return self._turns.setdefault((asyncio.get_running_loop(), name, key), asyncio.Lock())
 
     async def find(self, at: At, keys: list[str]) -> list[Item | None]:
         name, part = at[0], self.part.within(at[1])
@@ -116,6 +129,10 @@ async def _delete(part: PartProxy, name: str, key: str) -> int:
     return await part.call(Dicts.write, name, {key: None}, {}, {})
 
 
+async def back_off(previous_attempts: int) -> None:
+    await asyncio.sleep(jittered(_BACKOFF_STEP_S * previous_attempts, FULL_JITTER))
+
+
 class StoredDict(Generic[V]):
     """The calls and codec of one dict, which its handle, transactions and iterators share."""
 
@@ -125,7 +142,7 @@ class StoredDict(Generic[V]):
         self.codec = codec
 
     def encode(self, key: str, value: V) -> bytes:
-        return self.codec.encode(repr(text_of("dict key", key)), value, (self._name, key))
+        return self.codec.encode(repr(text_of("dict key", key)), value)
 
     def merge(self, key: str, item: Item | None, data: bytes) -> bytes:
         """Returns `data` with the fields of the stored item that the type does not declare."""
@@ -133,15 +150,14 @@ class StoredDict(Generic[V]):
 
     def decode(self, key: str, data: bytes) -> V:
         try:
-            return self.codec.decode(key, data, (self._name, key))
+            return self.codec.decode(key, data)
         except WrongType:
             pass  # describing a key takes longer than decoding its value, so only errors do that
         return self.codec.decode(describe_key(self._name, key), data)
 
     def decoded(self, data: dict[str, bytes]) -> dict[str, V]:
-        places = zip(repeat(self._name), data)
         try:
-            return dict(zip(data, map(self.codec.decode, data, data.values(), places)))
+            return dict(zip(data, map(self.codec.decode, data, data.values())))
         except WrongType:
             return {key: self.decode(key, one) for key, one in data.items()}
 
@@ -179,33 +195,51 @@ class StoredDict(Generic[V]):
 
     async def replace(self, key: str, data: bytes, ttl: float | None) -> bool:
         """Like `store`, if the key exists. Returns whether it does."""
-        if not self.codec.has_records:
-            return await self.part.call(Dicts.replace_key, self._name, key, data, ttl)
-
-        for _ in range(_SWAP_ATTEMPTS):
-            item = await self.read(key)
-            if item is None:
-                return False
-            if await self._try_swap({key: data}, {key: item}, {} if ttl is None else {key: ttl}):
-                return True
-        merged = self.merge(key, await self.read(key), data)
-        return await self.part.call(Dicts.replace_key, self._name, key, merged, ttl)
+        if self.codec.has_records:
+            version = await self._swap_records({key: data}, {} if ttl is None else {key: ttl}, must_exist=True)
+            if version is not None:
+                return version != 0
+        return await self.part.call(Dicts.replace_key, self._name, key, data, ttl)
 
     async def _store_records(self, values: dict[str, bytes], ttls: dict[str, float]) -> int:
         self._check_count(len(values))
-        for _ in range(_SWAP_ATTEMPTS):
-            if version := await self._try_swap(values, await self._read_all(list(values)), ttls):
-                return version
-        return await self.write(self._merge_all(values, await self._read_all(list(values))), {}, ttls)
+        return await self._swap_records(values, ttls) or await self.write(dict(values), {}, ttls)
 
-    async def _try_swap(
-        self, values: dict[str, bytes], items: dict[str, Item | None], ttls: dict[str, float]
+    async def _swap_records(
+        self, values: dict[str, bytes], ttls: dict[str, float], *, must_exist: bool = False
     ) -> int | None:
-        """Merges the values into the items. Returns the new version, or None if one of the items has changed."""
+        """Merges the values into the stored ones with compare-and-swap, and returns the new version, or 0 if a key that
+        must exist does not. Returns None without writing if the keys keep changing, and have no fields to keep."""
+        limit, begun, attempts = self.part.caller.limit(self._limit), time.monotonic(), 0
+        async with AsyncExitStack() as turn:
+            while True:
+                items = await self._read_all(list(values))
+                if must_exist and None in items.values():
+                    return 0
+                merged = self._merge_all(values, items)
+                if attempts >= _SWAP_ATTEMPTS and merged == values:
+                    return None
+                if version := await self._try_swap(Write(merged, ttls), items):
+                    return version
+
+                if attempts == _SWAP_ATTEMPTS:
+                    await turn.enter_async_context(self._calls.turn(self._name, min(values)))
+                elif attempts > _SWAP_ATTEMPTS:
+                    if remaining(limit, begun) == 0:
+                        raise RaftTimeout(
+                            f"a write to the dict {self._name[:100]!r} timed out, because other writes kept changing a "
+                            "value with fields that this type does not declare; retry, or add those fields to the type",
+                            committed=False,
+                            retryable=True,
+                        )
+                    await back_off(attempts - _SWAP_ATTEMPTS)
+                attempts += 1
+
+    async def _try_swap(self, write: Write, items: dict[str, Item | None]) -> int | None:
+        """Replaces the items. Returns the new version, or None if one of them has changed."""
         versions = {key: 0 if item is None else item.version for key, item in items.items()}
-        swap = Swap(Write(self._merge_all(values, items), ttls), versions)
         try:
-            return await self._calls.swap((self._name, self._limit), swap)
+            return await self._calls.swap((self._name, self._limit), Swap(write, versions))
         except Refused as refused:
             if refused.code != "changed":
                 raise

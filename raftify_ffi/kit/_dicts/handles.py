@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
@@ -12,14 +11,13 @@ from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from ..._model.sizes import Size
-from ..._util.backoff import FULL_JITTER, jittered
 from .._common.paging import wanted
 from .._common.part import Values
 from .._common.typed import V, ValueCodec
 from .._common.values import result_of, size_of, text_of, time_of
 from . import history
 from .caches import CacheInfo
-from .calls import DictCalls, StoredDict
+from .calls import DictCalls, StoredDict, back_off
 from .feed import PAGE_KEYS, Copies, Copy
 from .feed import BeginAgain as BeginAgain
 from .items import Item
@@ -27,8 +25,6 @@ from .state import Dicts
 
 T = TypeVar("T")
 
-#: The maximum backoff before a transaction is retried, in seconds per previous attempt.
-_BACKOFF_STEP_S: Final = 0.01
 DEFAULT_SCAN_KEYS: Final = 1000
 
 if TYPE_CHECKING:  # Python 3.10 has no generic named tuples at runtime
@@ -402,7 +398,7 @@ class Transaction(Generic[V]):
             except Refused as refused:
                 if refused.code != "changed":
                     raise
-                await asyncio.sleep(jittered(_BACKOFF_STEP_S * tries, FULL_JITTER))
+                await back_off(tries)
                 return False
         return True
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import weakref
 from dataclasses import dataclass, field, make_dataclass, replace
 from typing import Annotated, Generic, NamedTuple, TypedDict, TypeVar
 
@@ -11,6 +10,7 @@ import pytest
 
 from raftify_ffi import Refused, kit
 from raftify_ffi.kit._common.typed import value_codec
+from support.polling import TIMEOUT
 
 T = TypeVar("T")
 
@@ -159,17 +159,6 @@ def test_each_record_of_a_list_keeps_its_own_fields_through_random_edits(seed):
         assert overwritten(list[User], stored, [User(one["visits"]) for one in model]) == model
 
 
-def test_a_value_is_remembered_for_as_long_as_the_application_holds_it():
-    codec, data = value_codec("dict()", Box[int]), msgspec.msgpack.encode({"content": 1, "x": 2})
-    held, dropped = codec.decode("key", data), weakref.ref(codec.decode("key", data))
-    for _ in range(100):
-        codec.decode("key", data)
-
-    assert dropped() is None
-    assert codec.encode("key", held) == data
-    assert codec.encode("key", Box(1)) == msgspec.msgpack.encode({"content": 1})
-
-
 # ---- on a real node
 
 
@@ -182,7 +171,7 @@ async def cluster(raft_cluster):
 async def shared(cluster):
     async with kit.connect(cluster.addrs[1]) as shared:
         await shared.dict("users", NewUser).set("ann", NewUser(0, is_banned=True))
-        yield shared
+        yield shared.within(TIMEOUT)
 
 
 async def test_every_write_of_a_dict_keeps_a_newer_field(shared):
@@ -232,29 +221,12 @@ async def test_a_value_that_was_read_earlier_does_not_undo_a_change_of_a_newer_f
         assert await new.get("ann") == NewUser(0, is_banned=False)
 
 
-async def test_a_value_takes_its_newer_fields_to_another_key_queue_or_channel(shared):
+async def test_newer_fields_stay_with_their_key(shared):
     old = shared.dict("users", User)
     await shared.dict("users").set("bob", user(1, False))
 
-    async def swap(users):
-        ann, bob = await users.get("ann"), await users.get("bob")
-        users.set("ann", bob)
-        users.set("bob", ann)
-
-    await old.transaction(swap)
-    assert await shared.dict("users").contents() == {"ann": user(1, False), "bob": user(0)}
-
-    await shared.queue("first", User).put(await old.get("bob"))
-    job = await shared.queue("first", User).take()
-    await shared.queue("second", User).put(job.value)
-    await job.dead_letter()
-    await shared.queue("first", User).revive(job.number)
-    for name in ("first", "second"):
-        assert [one.value for one in await shared.queue(name).jobs()] == [user(0)]
-
-    messages = await shared.channel("news").subscribe()
-    await shared.channel("news", User).publish(job.value)
-    assert await anext(messages) == user(0)
+    await old.update(dict.fromkeys(["bob", "cy"], await old.get("ann")))
+    assert await shared.dict("users").contents() == {"ann": user(0), "bob": user(0, False), "cy": {"visits": 0}}
 
 
 async def test_a_key_that_is_deleted_and_set_again_has_only_the_declared_fields(shared):
@@ -301,3 +273,24 @@ async def test_concurrent_writes_all_succeed_also_on_one_key(shared):
 
     assert all(await asyncio.gather(*(write("ann", User(2)) for write in [old.set, old.replace] * 10)))
     assert await shared.dict("users").get("ann") == user(2)
+
+
+async def test_concurrent_writes_of_a_key_without_newer_fields_all_succeed(shared):
+    users = shared.dict("users", User)
+    await users.set("bob", User(0))
+    assert all(await asyncio.gather(*(write("bob", User(1)) for write in [users.set, users.replace] * 10)))
+    assert await shared.dict("users").get("bob") == {"visits": 1}
+
+
+@pytest.mark.parametrize("method", ["set", "replace"])
+async def test_older_writers_of_a_busy_key_never_undo_a_change_of_a_newer_field(shared, method):
+    write, untyped = getattr(shared.dict("users", User), method), shared.dict("users")
+    changes = untyped.changes(since=await untyped.set("ann", {"visits": 0, "level": 0}))
+
+    older = asyncio.gather(*(write("ann", User(1)) for _ in range(10)))
+    for level in range(1, 31):
+        await untyped.set("ann", {"visits": 0, "level": level})
+    await older
+
+    levels = [(await anext(changes)).value["level"] for _ in range(40)]
+    assert levels == sorted(levels)
