@@ -78,6 +78,17 @@ class Credentials:
         """Returns the credentials for a node's own clients. They never use a token that is meant for the application."""
         return replace(self, token=_NO_TOKEN)
 
+    def with_secret_of_variables(self) -> Credentials:
+        """Returns the credentials with the secret that a node would start with now, even if that is none.
+
+        The node's own clients connect later, when the variables may have changed.
+        """
+        if self.tls is not None or self.secret is not None or self.secret_file is not None:
+            return self
+
+        text, file = (os.environ.get(name, "") for name in SECRET_VARIABLES)
+        return replace(self, secret=Hidden("secret", text), secret_file=file or None)
+
     def pinned(self) -> Credentials:
         """Makes the paths of existing files absolute, for connections that follow a change of the working directory."""
         paths: dict[str, Any] = {}

@@ -344,7 +344,7 @@ class Raft(Generic[S]):
             raise InvalidArgument(f"node {self._node_id} {what}")
         limit = seconds(timeout, None)
 
-        self._caller.credentials = credentials_of(self.config).as_node().pinned()
+        self._caller.credentials = credentials_of(self.config).as_node().with_secret_of_variables().pinned()
         lifecycle = Lifecycle(
             self._node_id,
             self._raft_addr,

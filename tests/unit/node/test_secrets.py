@@ -112,6 +112,22 @@ async def test_a_node_uses_its_secret_beside_the_token_of_its_application(
     assert ticket.reserved_id == 2
 
 
+@pytest.mark.parametrize("variable", ["RAFTIFY_SECRET", "RAFTIFY_SECRET_FILE", None])
+async def test_a_node_takes_a_backup_after_its_variables_and_working_directory_have_changed(
+    tmp_path: Path, secret: str, monkeypatch: pytest.MonkeyPatch, variable: str | None
+) -> None:
+    other = new_secret()
+    monkeypatch.chdir(tmp_path)
+    if variable is not None:
+        monkeypatch.setenv(variable, secret if variable == "RAFTIFY_SECRET" else save(tmp_path / "secret", secret).name)
+
+    async with one_node(tmp_path, KeyValue()) as raft:
+        monkeypatch.chdir(tmp_path.parent)
+        monkeypatch.setenv("RAFTIFY_SECRET", other)
+        await raft.backup(tmp_path / "backup", timeout=TIMEOUT)
+    assert (tmp_path / "backup").exists()
+
+
 @pytest.mark.parametrize(
     "form",
     ["{}", "{}\n", "{}\r\n", "\ufeff{}\r\n", '"{}"\n', "\n  {}  \n\n", "{other}\r\n{}\r\n", "{other}, {}"],
