@@ -52,7 +52,7 @@ def check_directory(
         downtime = (
             "To deploy it with downtime, start the previous release once more, and stop all nodes gracefully, because "
             "this log has commands that no snapshot covers. If none of those was edited, you can use "
-            f'"{DOWNTIME_PREFIX}{pair.hash}" instead'
+            f'"{DOWNTIME_PREFIX}{pair.hash}" instead. If other members already serve with this release, replace this node'
         )
         sentences = [] if comparison.of_schema else [_accept_advice(pair), downtime]
         if sentences and record.policy.accept_code and not pair.mine.stable_code:
@@ -84,7 +84,8 @@ def conflict_with_member(pair: Pair, member: int, start: Start, version: int, ac
     """Returns why this release must not run beside a member's. The node's next entry has `version`."""
     where = f"the one on node {member}"
     if pair.needs_downtime and pair.action(Occasion.JOIN, pair.verdict_without_marker) is Action.REFUSE:
-        advice = "start that node's release here, or stop all nodes gracefully before you start this one"
+        # This node may have stored that release's commands already, and only that release may apply them.
+        advice = "start that node's release here first; to deploy this one, stop all nodes gracefully after that"
         problem = Change("the two may only replace each other with downtime", advice)
         if pair.is_automatic_switch:
             return _refusal(where, [problem], _rolling_advice(pair, active))
