@@ -139,6 +139,8 @@ class Applier:
         self._kept: deque[tuple[int, int]] = deque()
         #: The applied index. It is reported to the library at the end of each batch.
         self.applied_index = 0
+        #: The index of the last replayed command that raised an exception other than `Refused`, or 0.
+        self.failed_replay_index = 0
         self._size_failed = False
         self._tasks = tasks or TaskReports()
 
@@ -449,6 +451,8 @@ class Applier:
             return text
         if self._stop_on_error:
             self._apply_failed(request, index, error)
+        if index <= self._held_index:
+            self.failed_replay_index = index
         text = text_of(error)
         if self._store.undoes_failed_commands:
             self.tracebacks.report("a command", error, "Its changes were undone")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import builtins
 import dis
 import functools
 import inspect
+import sys
 from collections.abc import Callable
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from .._errors import InvalidConfig
@@ -206,10 +208,25 @@ def _function(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _reads_a_variable(function: Callable[..., Any]) -> bool:
-    """Returns False if a function can only return a constant. Code that is not Python may read anything."""
+    """Returns False if a function uses only constants and the standard library, as in `return pickle.dumps({})`.
+
+    Code that is not Python may read anything.
+    """
     if not inspect.isfunction(function):
         return True
-    return bool(function.__code__.co_names or _local_names_in(function))
+    if function.__code__.co_freevars or _local_names_in(function):
+        return True
+
+    names = {one.argval for one in dis.get_instructions(function) if one.opname == "LOAD_GLOBAL"}
+    return not all(_is_standard(name, function.__globals__) for name in names)
+
+
+def _is_standard(name: str, variables: dict[str, Any]) -> bool:
+    """Returns whether a global name refers to a built-in, or to a module of the standard library."""
+    if name not in variables:
+        return hasattr(builtins, name)
+    value = variables[name]
+    return type(value) is ModuleType and value.__name__ in sys.stdlib_module_names
 
 
 def _reads_its_argument(method: Callable[..., Any]) -> bool:

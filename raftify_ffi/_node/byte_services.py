@@ -52,6 +52,22 @@ class ByteServices(StoreServices):
 
     async def before_stop(self, timeout: float) -> None:
         node = self._node
-        assert node.applier is not None
-        node.applier.snapshots.rejects_empty_state = True
-        await take_final_snapshot(node, timeout, is_vetoed=node.has_invalid_state, has_state=lambda: True)
+        applier = node.applier
+        assert applier is not None
+
+        def may_lack_writes() -> bool:
+            # The command may have succeeded before an edit, and a snapshot would make its loss permanent.
+            return applier.failed_replay_index > node.status().snapshot_index
+
+        applier.snapshots.rejects_empty_state = True
+        await take_final_snapshot(
+            node, timeout, is_vetoed=lambda: node.has_invalid_state() or may_lack_writes(), has_state=lambda: True
+        )
+        if may_lack_writes():
+            node.log.warning(
+                "stopping without a final snapshot, because the command at index %d raised an exception when it was "
+                "replayed. The next start replays the log again, so fix the cause before then. If that command has always "
+                "failed, start the same code, and run `raftify_cli snapshot create %s`",
+                applier.failed_replay_index,
+                node.addr,
+            )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +44,11 @@ class ConstantSnapshot(Account):
         return b"0"
 
 
+class EncodedConstant(Account):
+    def snapshot(self) -> bytes:
+        return json.dumps(0).encode()
+
+
 class IdleRestore(Account):
     async def restore(self, snapshot: bytes) -> None:
         self.was_restored = True
@@ -60,6 +66,11 @@ class EmptySnapshot(Account):
         return self.saved
 
 
+class BrokenEdit(Account):
+    def apply(self, command: bytes) -> bytes:
+        raise AttributeError("a typo")
+
+
 async def balance_after_restart(directory: Path, first: Account, second: Account, **settings: Any) -> int:
     (addr,) = free_addrs(1)
     async with one_node(directory, first, addr=addr, **settings) as raft:
@@ -73,9 +84,27 @@ async def test_edited_code_replays_nothing_after_a_graceful_stop(tmp_path: Path,
     assert await balance_after_restart(tmp_path, store(), store(fee=1)) == 300
 
 
-@pytest.mark.parametrize("store", [ConstantSnapshot, IdleRestore, Unimplemented, EmptySnapshot])
+@pytest.mark.parametrize("store", [ConstantSnapshot, EncodedConstant, IdleRestore, Unimplemented, EmptySnapshot])
 async def test_a_store_without_snapshots_keeps_its_data(tmp_path: Path, store: type[Account]) -> None:
     assert await balance_after_restart(tmp_path, store(), store()) == 300
+
+
+@pytest.mark.parametrize(("keeps_state", "balance"), [(False, 300), (True, 0)])
+async def test_a_stop_does_not_make_a_failed_replay_permanent(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, keeps_state: bool, balance: int
+) -> None:
+    (addr,) = free_addrs(1)
+    async with one_node(tmp_path, Account(), addr=addr, shutdown_snapshot_timeout=0) as raft:
+        await raft.propose_many([b"100"] * 3)
+
+    async with one_node(tmp_path, BrokenEdit(), addr=addr) as raft:
+        assert await raft.read(lambda account: account.balance) == 0
+        if keeps_state:
+            await raft.snapshot()
+    assert (f"raftify_cli snapshot create {addr}" in caplog.text) is not keeps_state
+
+    async with one_node(tmp_path, Account(), addr=addr) as raft:
+        assert await raft.read(lambda account: account.balance) == balance
 
 
 @pytest.mark.parametrize(("interval", "balance"), [(None, 297), (3600, 300)])
