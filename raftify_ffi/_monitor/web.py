@@ -71,7 +71,7 @@ class Server(socketserver.ThreadingTCPServer):
             self.address_family = socket.AF_INET6
         super().__init__((host, port), handler)
         self.server_port: int = self.server_address[1]
-        bound = ipaddress.ip_address(self.server_address[0])
+        bound = ipaddress.ip_address(self.socket.getsockname()[0])
         self._is_on_loopback = (getattr(bound, "ipv4_mapped", None) or bound).is_loopback
         self._own_names = {name.lower().removesuffix(".") for name in ("localhost", host, socket.gethostname())}
         #: The open connections, oldest first.

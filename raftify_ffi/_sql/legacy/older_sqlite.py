@@ -54,7 +54,9 @@ class Quirks(enum.Flag):
     def configure(self, db: sqlite3.Connection) -> None:
         """Makes a new connection treat numbers in this way."""
         if Quirks.SHORT_TEXT in self:  # `setconfig` supports only options that are on or off
-            sqlite_library().sqlite3_db_config(handle_of(db), _DBCONFIG_FP_DIGITS, ctypes.c_int(15), None)
+            configure = sqlite_library().sqlite3_db_config
+            configure.argtypes = (ctypes.c_void_p, ctypes.c_int)  # Apple silicon passes the variadic rest differently
+            configure(handle_of(db), _DBCONFIG_FP_DIGITS, ctypes.c_int(15), None)
         if Quirks.ROUNDS_UP in self:
             db.create_function("round", 2, _round, deterministic=True)
 

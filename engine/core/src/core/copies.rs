@@ -41,7 +41,7 @@ impl Core {
         let Local { id, addr, given, identity, .. } = &mut self.local;
         let mut peers = if given.is_empty() { identity.past.peers.clone() } else { given.clone() };
         peers.insert(*id, addr.clone());
-        if self.peers.has_unconfirmed_move || identity.past.peers == peers {
+        if self.peers.has_unconfirmed_move() || identity.past.peers == peers {
             return;
         }
         identity.past.peers = peers;
@@ -53,7 +53,7 @@ impl Core {
 
     /// Lets a node at a new address contact the members (S55, listed peers).
     pub(super) fn confirm_move(&mut self) {
-        if std::mem::take(&mut self.peers.has_unconfirmed_move) {
+        if self.peers.confirm_move() {
             self.store_peers();
             self.peers.update_dialled_peers(&self.local, &mut self.out);
         }
@@ -61,7 +61,7 @@ impl Core {
 
     /// Confirms this node's move, if a member has dialled it with this `Hello`.
     pub(super) fn review_move(&mut self, hello: &Hello) {
-        if !self.peers.has_unconfirmed_move || !is_confirmed_by_member(&self.local, hello) {
+        if !self.peers.has_unconfirmed_move() || !is_confirmed_by_member(&self.local, hello) {
             return;
         }
         let recorded = recorded_addresses(&self.local.cluster);

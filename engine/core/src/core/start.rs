@@ -26,7 +26,7 @@ use crate::machine_versions::Program;
 use crate::membership::own_address::OwnAddress;
 use crate::peers::bootstrap;
 use crate::peers::handshake::was_removed;
-use crate::peers::moves::{changed_members, needs_confirmation};
+use crate::peers::moves::changed_members;
 use crate::peers::older_copies::OlderCopies;
 use crate::peers::roll_calls::RollCalls;
 use crate::peers::table::PeerTable;
@@ -270,7 +270,7 @@ impl Core {
         if let Some(snapshot) = replayed {
             core.local.cluster_history.push_front((snapshot.index, Arc::new(snapshot.cluster)));
         }
-        core.peers.has_unconfirmed_move = needs_confirmation(&core.local, &changed_members);
+        core.peers.check_move(&core.local, &changed_members);
         core.plan_departure();
         core.peers.update_dialled_peers(&core.local, &mut core.out);
         core.program.check_support(&core.local, &core.pipeline, &mut core.requests, &mut core.out);

@@ -47,7 +47,7 @@ pub(super) fn role(local: &Local, consensus: &Consensus, peers: &PeerTable) -> R
     if local.removed.is_some() {
         return Role::Removed;
     }
-    if peers.has_unconfirmed_move {
+    if peers.has_unconfirmed_move() {
         return Role::Waiting;
     }
     match consensus.role() {
@@ -198,7 +198,7 @@ impl Core {
     /// Explains why this node's `peers` keep it from serving, if they do.
     pub fn peers_notice(&self) -> Option<String> {
         let Core { local, consensus, peers, .. } = self;
-        if is_growing(local) && !peers.has_unconfirmed_move {
+        if is_growing(local) && !peers.has_unconfirmed_move() {
             return peers.growth_notice(local);
         }
         peers.move_notice(local).or_else(|| peers.bootstrap_notice(local, consensus, &self.connection_errors))

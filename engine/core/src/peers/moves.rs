@@ -18,7 +18,7 @@ pub(crate) fn changed_members(entries: &[Entry]) -> Vec<NodeId> {
 }
 
 /// Whether this start must wait for a confirmation. `changed` are the nodes that the log names after the stored membership.
-pub(crate) fn needs_confirmation(local: &Local, changed: &[NodeId]) -> bool {
+fn needs_confirmation(local: &Local, changed: &[NodeId]) -> bool {
     let Some(own) = local.cluster.member(local.id).filter(|_| local.identity.incarnation.is_some()) else {
         return false;
     };
@@ -45,6 +45,20 @@ pub(crate) fn is_confirmed_by_request(local: &Local, changes: &[MemberChange]) -
 }
 
 impl PeerTable {
+    /// Called once, at the start. See [`needs_confirmation`].
+    pub(crate) fn check_move(&mut self, local: &Local, changed: &[NodeId]) {
+        self.has_unconfirmed_move = needs_confirmation(local, changed);
+    }
+
+    pub(crate) fn has_unconfirmed_move(&self) -> bool {
+        self.has_unconfirmed_move
+    }
+
+    /// Returns whether the move was waiting for this.
+    pub(crate) fn confirm_move(&mut self) -> bool {
+        std::mem::take(&mut self.has_unconfirmed_move)
+    }
+
     /// Explains why this node waits, if its move is not confirmed.
     pub(crate) fn move_notice(&self, local: &Local) -> Option<String> {
         let recorded = &local.cluster.member(local.id).filter(|_| self.has_unconfirmed_move)?.addr;

@@ -161,7 +161,7 @@ pub(crate) struct PeerTable {
     /// Whether this start has left the recorded addresses behind, as opposed to an earlier one.
     pub(super) has_just_departed: bool,
     /// Whether this start is at a new address that an operator has yet to confirm (S55, listed peers).
-    pub(crate) has_unconfirmed_move: bool,
+    pub(super) has_unconfirmed_move: bool,
 }
 
 impl PeerTable {
