@@ -53,8 +53,9 @@ class Quirks(enum.Flag):
 
     def configure(self, db: sqlite3.Connection) -> None:
         """Makes a new connection treat numbers in this way."""
-        if Quirks.SHORT_TEXT in self:  # `setconfig` supports only options that are on or off
-            configure = sqlite_library().sqlite3_db_config
+        # `setconfig` supports only options that are on or off. A Python that links SQLite statically may hide this.
+        configure = getattr(sqlite_library(), "sqlite3_db_config", None) if Quirks.SHORT_TEXT in self else None
+        if configure is not None:
             configure.argtypes = (ctypes.c_void_p, ctypes.c_int)  # Apple silicon passes the variadic rest differently
             configure(handle_of(db), _DBCONFIG_FP_DIGITS, ctypes.c_int(15), None)
         if Quirks.ROUNDS_UP in self:

@@ -161,7 +161,8 @@ fn a_file_may_have_a_byte_order_mark_quotes_and_any_line_ends() {
 #[test]
 fn settings_come_before_variables_and_a_token_before_a_secret() {
     let all = &["RAFTIFY_ACCESS_TOKEN", "RAFTIFY_SECRET"][..];
-    let cases: [(Pairs<'_>, &[&str], Option<&str>, Option<&str>); 8] = [
+    // Each case: the settings, the variables that are set, and what a client and a node use.
+    let cases: [(Pairs<'_>, &[&str], _, _); 8] = [
         (&[], &[], None, None),
         (&[], all, Some("RAFTIFY_ACCESS_TOKEN"), Some("RAFTIFY_SECRET")),
         (&[], &["RAFTIFY_ACCESS_TOKEN_FILE"], Some("RAFTIFY_ACCESS_TOKEN_FILE"), None),
