@@ -146,6 +146,8 @@ class NodeCaller(Caller):
 
     async def open_outbox(self, in_session: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
         node, timeout = await self.opened(timeout)
+        if node.stop.rejects_proposals:
+            await asyncio.sleep(0)  # otherwise a retry loop would never let the node finish stopping
         return node.outbox(in_session=in_session), timeout
 
     def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
