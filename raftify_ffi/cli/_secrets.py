@@ -5,6 +5,8 @@ from __future__ import annotations
 import click
 
 from ._certificates import CLIENT_ROLES
+from ._options import sentence_option
+from ._render import print_json
 
 
 @click.group()
@@ -13,7 +15,8 @@ def secret() -> None:
 
 
 @secret.command("new", short_help="Print a new secret.")
-def secret_new() -> None:
+@sentence_option
+def secret_new(output: str) -> None:
     """Print a new secret. Give the same one to every node of a cluster:
 
         export RAFTIFY_SECRET=$(raftify_cli secret new)
@@ -23,12 +26,13 @@ def secret_new() -> None:
     """
     from .._ffi.secrets import new_secret
 
-    click.echo(new_secret())
+    _show(output, "secret", new_secret())
 
 
 @secret.command("token", short_help="Print a token for one role.")
 @click.argument("role", metavar="ROLE", type=click.Choice(CLIENT_ROLES, case_sensitive=False))
-def secret_token(role: str) -> None:
+@sentence_option
+def secret_token(role: str, output: str) -> None:
     """Print a token for ROLE, which is admin, client or read-only. Give it to an application in RAFTIFY_ACCESS_TOKEN,
     or in a file whose path is in RAFTIFY_ACCESS_TOKEN_FILE.
 
@@ -38,7 +42,14 @@ def secret_token(role: str) -> None:
     """
     from .._ffi.secrets import new_tokens
 
-    click.echo(new_tokens(role))
+    _show(output, "token", new_tokens(role))
+
+
+def _show(output: str, kind: str, credential: str) -> None:
+    if output == "json":
+        print_json({kind: credential})
+    else:
+        click.echo(credential)
 
 
 COMMANDS = (secret,)

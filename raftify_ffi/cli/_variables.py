@@ -62,9 +62,10 @@ def check_variables(context: click.Context, credentials: Credentials) -> None:
         if given in known or not name.startswith(_PREFIX) or re.match(_SERVICE_LINK, f"{given}={value}"):
             continue
         shown = without_credentials(ascii(given)[1:-1])
-        if (not is_secured or name.startswith(SERVE_PREFIX)) and _looks_like_secret(_stem(name), unquoted(value)):
+        holds_secret = has_credential(value) and "raftify-secret-" in value
+        if holds_secret and (not is_secured or name.startswith(SERVE_PREFIX)):
             raise InvalidUsage(
-                f"{shown}: the node did not start, because it would ignore what looks like its secret; rename the "
+                f"{shown}: the node did not start, because it would ignore this secret; rename the "
                 f"variable to {' or '.join(SECRET_VARIABLES)}, or unset it"
             )
 
@@ -81,13 +82,6 @@ def check_variables(context: click.Context, credentials: Credentials) -> None:
             f"{', '.join(rejected)}: the node did not start, because it would ignore what looks like a TLS setting; "
             f"unset it, and use {names}, or the table [tls] of --config"
         )
-
-
-def _looks_like_secret(stem: str, value: str) -> bool:
-    if not value:
-        return False
-    is_named_so = any(difflib.get_close_matches(word, ["SECRET", "SECRETFILE"], cutoff=0.8) for word in stem.split("_"))
-    return is_named_so or (has_credential(value) and "raftify-secret-" in value)
 
 
 def _stem(name: str) -> str:

@@ -22,6 +22,7 @@ from alembic.operations import Operations
 from alembic.runtime.migration import RevisionStep
 from alembic.script.revision import Revision, RevisionMap
 from sqlalchemy import orm
+from sqlalchemy.dialects import sqlite
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from raftify_ffi import dbapi
@@ -64,6 +65,13 @@ def addr(sql_addr: str) -> str:
 def url(addr: str) -> str:
     drop_all(addr)
     return f"sqlite+raftify://{addr}?timeout=60"
+
+
+def test_the_functions_of_sqlalchemy_and_django_are_accepted(addr: str) -> None:
+    with closing(dbapi.connect(f"raftify://{addr}?timeout=60")) as db:
+        sqlite.dialect(dbapi=sqlite3).on_connect()(db)
+        pytest.importorskip("django.db.backends.sqlite3._functions").register(db)
+        assert db.execute("SELECT 'abc' REGEXP 'b', floor(1.5), sign(-2)").fetchall() == [(1, 1, -1)]
 
 
 async def test_autocommit_false_makes_ddl_transactional(url: str) -> None:

@@ -28,11 +28,11 @@ def test_every_block_of_the_page_is_run() -> None:
 
 def test_every_block_of_deploy_and_maintain_is_run() -> None:
     assert [block.directive for block in DEPLOY] == [
-        "make certificates",
+        "create the secret",
         "save node.py",
         "save kv@.service",
-        "connect with a certificate",
-        "in a client with a certificate",
+        "connect with a token",
+        "in a client with a token",
     ]
     assert [block.directive for block in MAINTAIN] == [
         "while the three processes run",

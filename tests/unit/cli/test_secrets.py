@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import re
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftify_ffi import kit
+from raftify_ffi.cli._app import execute
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import one_node
 from support.infrastructure.secrets import new_secret, save, token_of
@@ -72,3 +74,10 @@ async def test_commands_take_a_token_from_a_variable_or_a_url(tmp_path: Path) ->
 
     async with one_node(tmp_path, kit.SharedState(), secret=secret) as raft:
         await asyncio.to_thread(check, raft.addr)
+
+
+def test_a_secret_and_a_token_can_be_printed_as_json(monkeypatch, capsys):
+    assert execute(["secret", "new", "-o", "json"]) == 0
+    monkeypatch.setenv("RAFTIFY_SECRET", json.loads(capsys.readouterr().out)["secret"])
+    assert execute(["secret", "token", "admin", "-o", "json"]) == 0
+    assert json.loads(capsys.readouterr().out)["token"].startswith("raftify-token-admin-")

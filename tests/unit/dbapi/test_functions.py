@@ -85,12 +85,6 @@ def test_a_definition_that_changes_no_result_is_accepted(db: dbapi.Connection) -
     assert db.execute("SELECT sqrt(4), lower('A')").fetchall() == [(2, "a")]
 
 
-def test_the_functions_of_sqlalchemy_and_django_are_accepted(db: dbapi.Connection) -> None:
-    pytest.importorskip("sqlalchemy.dialects.sqlite").dialect(dbapi=sqlite3).on_connect()(db)
-    pytest.importorskip("django.db.backends.sqlite3._functions").register(db)
-    assert db.execute("SELECT 'abc' REGEXP 'b', floor(1.5), sign(-2)").fetchall() == [(1, 1, -1)]
-
-
 def test_a_built_in_that_the_nodes_replace_can_be_registered(tmp_path: Path) -> None:
     def define(db: Any) -> None:
         db.create_function("LOWER", 1, str.lower)
