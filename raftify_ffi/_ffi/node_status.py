@@ -67,6 +67,9 @@ class NativeStatus(Struct):
     learners: list[int]
     peers: dict[int, Peer]
     durations: Histograms
+    role: str = ""
+    #: The id of the node's cluster, once it has one.
+    cluster: str | None = None
     versions: Versions = Versions()
     format: Formats = field(default_factory=Formats)
     verification: Passes = Passes()

@@ -159,6 +159,7 @@ class NodeCaller(Caller):
         node = self.node()
         if asyncio.get_running_loop() is not node.home:
             return await node.bridge.at_home(self.ask_stale(query, timeout), self.limit(timeout))
+        node.check_serving()
         try:
             answer = self.state().query(query)
             return await answer if inspect.isawaitable(answer) else answer  # type: ignore[no-any-return]

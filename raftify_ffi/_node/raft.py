@@ -19,7 +19,7 @@ from .._calls import integrity
 from .._calls.calls import Path
 from .._calls.query_calls import question_of
 from .._calls.selections import NodeAt, Within
-from .._errors import Closed, InvalidArgument, InvalidConfig, NotLeader, RaftError, RaftTimeout, plain_copy
+from .._errors import Closed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.logs import raft_log
 from .._ffi.node import NativeNode
@@ -585,14 +585,14 @@ class Raft(Generic[S]):
 
         Raises:
             RuntimeError: The call was made outside the node's home loop.
-            NotLeader: The node is held back because its state differs, or it has yet to check a new release's replay.
+            NotLeader: The node is held back because its state differs, waits for its move to be confirmed, or has yet
+                to check a new release's replay.
             Closed: The node has stopped in the middle of an activation.
         """
         node = self._caller.node()
         if asyncio.get_running_loop() is not node.home:
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
-        if node.was_held_back and node.withholds_state():
-            raise NotLeader(f"{node.name} cannot serve requests: {node.status().error}", retryable=True)
+        node.check_serving()
         if self._lifecycle is not None:
             self._lifecycle.host.services.check_stale_read()
         return run_reader(fn, self.store)

@@ -18,7 +18,7 @@ from .._apply.replies import text_of
 from .._bridge.proposals import Outbox, Outboxes, outbox_of
 from .._bridge.reads import Readers
 from .._bridge.registry import bridge_of_running_loop
-from .._errors import Closed, MachineFailed, RaftError, RaftTimeout, plain_copy
+from .._errors import Closed, MachineFailed, NotLeader, RaftError, RaftTimeout, plain_copy
 from .._ffi.logs import NodeLog, loggers_of
 from .._ffi.node import NativeNode, NodeRequest
 from .._ffi.timeouts import Timeout, milliseconds, remaining, seconds
@@ -215,6 +215,20 @@ class RunningNode:
         except RaftError:  # it has stopped
             return False
         return status.outvoted is not None or status.canary is not None
+
+    def check_serving(self) -> None:
+        """Raises `NotLeader` if the node serves nothing. It is for stale reads, which bypass the engine."""
+        if (self.was_held_back and self.withholds_state()) or (not self.caught_up and self._has_unconfirmed_move()):
+            raise NotLeader(f"{self.name} cannot serve requests: {self.status().error}", retryable=True)
+
+    def _has_unconfirmed_move(self) -> bool:
+        """Returns whether the node may be a copy (S55). Nothing else makes a member of a cluster wait."""
+        try:
+            status = self.native.status()
+        except RaftError:  # it has stopped
+            return False
+        is_member = status.cluster is not None and self.node_id in status.voters + status.learners
+        return is_member and status.role == Role.WAITING.value
 
     def has_invalid_state(self) -> bool:
         """Returns whether the node is held back as a canary (S48)."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftify_ffi import InitialRole, NoLeader, Peer, Raft, RaftError, RaftServiceClient, Role
+from raftify_ffi import InitialRole, NoLeader, NotLeader, Peer, Raft, RaftError, RaftServiceClient, Role
 from support.harness import free_addrs, quick_config, wait_settled
 from support.plugins.deadlines import times_out
 from support.polling import TIMEOUT, until
@@ -107,6 +107,8 @@ async def test_a_copy_that_lists_no_other_member_leaves_the_place_of_its_stopped
 
         for _ in range(2):
             async with node(tmp_path / "copy", 3, addr, {3: addr} if lists_itself else None) as copy:
+                with pytest.raises(NotLeader, match=remedy):
+                    copy.stale_read(id)
                 await times_out(lambda timeout: copy.propose(b"a=2", timeout=timeout), NoLeader, remedy)
                 async with RaftServiceClient.connect(addr) as client:
                     with pytest.raises(RaftError):
@@ -130,3 +132,4 @@ async def test_update_address_confirms_a_move(tmp_path: Path, size: int, asked: 
         assert done.returncode == 0, done.stderr
         assert await nodes[2].propose(b"a=2", timeout=TIMEOUT) == b"1"
         assert nodes[2].status.error is None
+        assert nodes[2].stale_read(lambda store: store.data) == {"a": "2"}

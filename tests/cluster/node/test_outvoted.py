@@ -251,6 +251,20 @@ async def test_local_sql_reads_leave_an_outvoted_node(tmp_path: Path, caplog: py
         assert "queries go over the network" in caplog.text
 
 
+async def test_an_outvoted_node_rejects_stale_sql_queries_of_its_own_process(tmp_path: Path) -> None:
+    kind = KINDS["sql"]
+    async with started(kind, tmp_path) as cluster:
+        read = partial(SqliteStore.on(cluster[ODD].raft).query, "SELECT text FROM texts", level="stale")
+        assert (await read())[0][0] == "original"
+
+        await outvote(cluster, kind, tmp_path)
+        # The status can be ahead of the node's events, which this reply follows.
+        with pytest.raises(NotLeader, match="outvoted"):
+            await cluster[ODD].raft.read()
+        with pytest.raises(NotLeader, match="outvoted"):
+            await read()
+
+
 @pytest.mark.parametrize("name", ["class", "datastore"])
 async def test_the_cli_shows_an_outvoted_state_and_can_keep_it(tmp_path: Path, name: str) -> None:
     kind = KINDS[name]
