@@ -26,7 +26,7 @@ async def test_the_log_says_once_that_commands_are_refused_and_then_how_many(
     for life in range(2):
         caplog.clear()
         # The second life applies the same commands again.
-        async with one_node(tmp_path, Scripted()) as raft:
+        async with one_node(tmp_path, Scripted(), shutdown_snapshot_timeout=0) as raft:
             if life == 0:
                 outcomes = await raft.propose_many([REFUSED] * 300, return_exceptions=True)
                 assert {type(outcome) for outcome in outcomes} == {ApplyError}
