@@ -29,6 +29,8 @@ def test_what_was_written_against_it_finds_every_name_as_it_was(commit: str) -> 
     recorded = {
         name: text.replace("trailing_entries=10000,", "trailing_entries=1000000000,") for name, text in recorded.items()
     }
+    # The old default let edited code rewrite acknowledged commands.
+    recorded = {name: text.replace("changed_code='report'", "changed_code='refuse'") for name, text in recorded.items()}
     declared = (ROOT / "include" / "raftify.h").read_text(encoding="utf-8")
     broken = changes.broken(recorded, declared)
     assert not broken, f"programs written against {commit} break:\n" + "\n".join(broken)

@@ -105,8 +105,11 @@ async def test_an_older_copy_of_a_directory_that_was_put_back_is_found_and_the_c
         await old.kill()
         shutil.rmtree(old.directory)
         shutil.copytree(tmp_path / "copy", old.directory)
-        await old.start(settle=False)
-        error = await old.end_of_node()
+        try:
+            await old.start(settle=False)
+            error = await old.end_of_node()
+        except CorruptData as while_restoring:
+            error = while_restoring
         assert isinstance(error, CorruptData), repr(error)
         assert error.path == str(old.directory)
         for part in (str(old.directory), f"node {old.node_id}", "older copy", "member replace", "join again"):

@@ -15,6 +15,9 @@ from raftify_ffi import CorruptData, HistoryLost, RaftError
 from support.faults.driven_nodes import Cluster, Member, cluster_of
 from support.running.cli_runner import raftify_cli
 
+#: With no snapshot to restore, a node has started before its peers reject it, so its program keeps running.
+STARTS_FIRST: dict[str, Any] = {"shutdown_snapshot_timeout": 0}
+
 
 def put_back(member: Member, copy: Path) -> None:
     shutil.rmtree(member.directory)
@@ -38,7 +41,7 @@ async def start_again(cluster: Cluster, member: Member) -> None:
 async def test_a_member_with_an_older_copy_elects_nobody_with_one_that_was_away(
     tmp_path: Path, log_engine: str
 ) -> None:
-    async with cluster_of(tmp_path, log_engine=log_engine) as cluster:
+    async with cluster_of(tmp_path, log_engine=log_engine, **STARTS_FIRST) as cluster:
         first, second, third = cluster.members
         await cluster.write_through(first, "before")
         await first.stop()
@@ -108,7 +111,7 @@ async def test_where_nobody_alive_can_know_who_has_the_lost_history_says_so_and_
 async def test_all_members_come_back_from_copies_made_one_after_the_other_where_that_is_accepted(
     tmp_path: Path,
 ) -> None:
-    async with cluster_of(tmp_path) as cluster:
+    async with cluster_of(tmp_path, **STARTS_FIRST) as cluster:
         await cluster.write_through(cluster.members[0], "before")
         for member in cluster.members:
             await member.stop()
