@@ -35,6 +35,8 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
     let results = table! {
         raftify_config_set(null_mut(), a, 1, a, 1, e);
         raftify_config_validate(null(), e);
+        raftify_secret_new(null_mut(), &mut size, e);
+        raftify_token_new(null(), a, 1, &mut text, &mut size, e);
         raftify_queue_wait(null_mut(), 0);
         raftify_node_status(n, &mut text, &mut size, e);
         raftify_node_set_log_level(n, a, 1, e);
