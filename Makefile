@@ -128,7 +128,7 @@ $(TOOLS): $(VENV)/.pip pyproject.toml
 	@touch $@
 
 $(VENV)/.test-packages: $(TOOLS)
-	$(call install_groups,test,testing tls toml)
+	$(call install_groups,test,testing tls)
 	@touch $@
 
 # The linters need the frameworks' types. They get their own environment, so that `make test` never has more than the

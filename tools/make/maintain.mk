@@ -4,7 +4,7 @@
 
 UPGRADE ?= --upgrade
 COMPILE = $(BIN)/uv pip compile --system-certs --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
-RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits pydantic s3 sqlalchemy testing tls toml,--extra $(extra)) pyproject.toml
+RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits pydantic s3 sqlalchemy testing tls,--extra $(extra)) pyproject.toml
 
 # The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
 lock: | $(VENV)/.pip ## maintain: lock the dependencies of the tests and the tools, with hashes (UPGRADE= keeps the current versions)
